@@ -36,7 +36,7 @@ pub use homes::{
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
-pub use load::{GroupLoad, NodeDisk, NodeLoad};
+pub use load::{GroupLoad, LongScript, NodeDisk, NodeLoad};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,
@@ -50,7 +50,7 @@ pub use safe_time::{GroupSafeTime, SafeTime};
 pub use size_limits::{MaxSize, NamespaceSize, SizeLimit};
 pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
-pub use transfers::{Outrun, OutrunCause, Transfer, TransferKind};
+pub use transfers::{Outrun, OutrunCause, SentSnapshot, Transfer, TransferKind};
 pub use usage::{
     DiskUsage, LagStages, Latency, LinkTraffic, MemberVersion, NodeUsage, VERSION, Versioned,
 };

@@ -3,6 +3,7 @@
 //! The list uses the read-only HTTP ports. The subcommands call a PD's RPC port with a client
 //! certificate, as `member drain` and `namespace alter` do through [`submit()`].
 
+mod settle;
 mod submit;
 
 pub use submit::{Submission, submit};
@@ -139,6 +140,7 @@ async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
         if answers.silent.is_empty() {
             heard = Instant::now();
             if all.iter().all(|one| one.schedule.is_idle()) {
+                settle::settle(known, began, args.timeout).await;
                 return answers;
             }
         }
@@ -146,7 +148,7 @@ async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
             return answers;
         }
         let active: Vec<&Operation> = all.iter().flat_map(|one| one.schedule.active()).collect();
-        if let Some(first) = active.first() {
+        if let Some(first) = active.iter().min_by_key(|it| it.detail.is_empty()) {
             let (done, total) =
                 active.iter().fold((0, 0), |(d, t), it| (d + it.done, t + it.total));
             let colon = if first.detail.is_empty() { "" } else { ": " };
@@ -176,7 +178,8 @@ fn table(all: &[Listed]) -> String {
             let groups: Vec<String> = moves.map(|step| step.group.to_string()).collect();
             let detail = match groups.is_empty() {
                 true => detail.clone(),
-                false => format!("moving groups {}", groups.join(", ")),
+                false if detail.is_empty() => format!("moving groups {}", groups.join(", ")),
+                false => format!("moving groups {}; {detail}", groups.join(", ")),
             };
             let (state, steps) = (state.word().to_owned(), format!("{done} of {total}"));
             rows.push([cluster.clone(), id.to_string(), kind.to_string(), state, steps, detail]);

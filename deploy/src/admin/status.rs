@@ -104,7 +104,7 @@ fn text(
         let groups = [super::namespace_size::status_lines(&one.status), groups].concat();
         let groups = [disk_status::lines(&one.status), groups].concat();
         cluster(&mut out, &one.status, failover.as_ref(), &groups)?;
-        for transfer in &transfers.running {
+        for transfer in transfers.unlisted(&one.status) {
             writeln!(out, "  {transfer}")?;
         }
         for outrun in &transfers.outrun {

@@ -25,6 +25,16 @@ pub struct Transfers {
     pub outrun: Vec<Outrun>,
 }
 
+impl Transfers {
+    /// The running transfers that no problem or notice prints already.
+    pub fn unlisted(&self, status: &ClusterStatus) -> Vec<&Transfer> {
+        let notices = status.health.iter().flat_map(|health| &health.notices);
+        let lines: Vec<&String> = status.problems.iter().chain(notices).collect();
+        let is_listed = |label: String| lines.iter().any(|line| line.contains(&label));
+        self.running.iter().filter(|it| !is_listed(it.label())).collect()
+    }
+}
+
 /// The running transfers of a cluster, as far as their senders answer.
 pub async fn of(status: &ClusterStatus) -> Transfers {
     let ask = async |address: &str| {
@@ -62,4 +72,22 @@ fn senders(status: &ClusterStatus) -> Vec<&str> {
     let syncers = status.map.syncers.iter().filter(|syncer| syncing && syncer.alive);
     let nodes = nodes.map(|node| node.addresses.http.as_str());
     nodes.chain(syncers.map(|syncer| syncer.http.as_str())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{ClusterMap, TransferKind};
+    use flotilla_topology::ids::{ClusterId, GroupId};
+
+    #[test]
+    fn a_snapshot_in_a_problem_gets_no_second_line() {
+        let to = |node: &str| Transfer::new(TransferKind::Snapshot, GroupId(1), node.into());
+        let problems = vec![format!("node `n10` is receiving group 1: {}", to("n10"))];
+        let map = ClusterMap::new(ClusterId(1), "east");
+        let status = ClusterStatus { map, replicas: vec![], links: vec![], problems, health: None };
+        let later = to("n10").at(5 << 20, None, Duration::ZERO);
+        let transfers = Transfers { running: vec![to("n1"), later], outrun: vec![] };
+        assert_eq!(transfers.unlisted(&status), [&to("n1")]);
+    }
 }

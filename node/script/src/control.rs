@@ -3,7 +3,7 @@
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The setting `lua-time-limit`, in milliseconds of CPU time.
 pub struct TimeLimit(AtomicU64);
@@ -53,15 +53,15 @@ pub enum CallKind {
 pub struct Control {
     /// The host derives each call's own limit from it.
     pub time_limit: TimeLimit,
-    /// The call that can be killed, and whether it has been.
-    running: Mutex<Option<(CallKind, bool)>>,
+    /// The call that can be killed, whether it has been, and when it began.
+    running: Mutex<Option<(CallKind, bool, Instant)>>,
 }
 
 impl Control {
     /// Kills a long call of this kind. If it returns true, that call has no effect.
     pub fn kill(&self, kind: CallKind) -> bool {
         match &mut *self.running.lock() {
-            Some((running, is_killed)) if *running == kind => {
+            Some((running, is_killed, _)) if *running == kind => {
                 *is_killed = true;
                 true
             }
@@ -69,13 +69,19 @@ impl Control {
         }
     }
 
+    /// The call that can be killed, and how long it has run.
+    pub fn long_call(&self) -> Option<(CallKind, Duration)> {
+        let (kind, _, began) = (*self.running.lock())?;
+        Some((kind, began.elapsed()))
+    }
+
     /// Allows the current call to be killed, and returns whether it has been.
-    pub(crate) fn allow_kill(&self, kind: CallKind) -> bool {
-        self.running.lock().get_or_insert((kind, false)).1
+    pub(crate) fn allow_kill(&self, kind: CallKind, began: Instant) -> bool {
+        self.running.lock().get_or_insert((kind, false, began)).1
     }
 
     /// Ends the current call, and returns whether it was killed.
     pub(crate) fn end(&self) -> bool {
-        self.running.lock().take().is_some_and(|(_, is_killed)| is_killed)
+        self.running.lock().take().is_some_and(|(_, is_killed, _)| is_killed)
     }
 }

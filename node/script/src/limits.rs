@@ -205,7 +205,9 @@ impl Budget {
     fn poll(&self) {
         if let Some(call) = &mut *self.supervised.lock() {
             call.thread.hand_over_tasks();
-            if call.began.elapsed() >= KILLABLE_AFTER && call.control.allow_kill(call.kind) {
+            if call.began.elapsed() >= KILLABLE_AFTER
+                && call.control.allow_kill(call.kind, call.began)
+            {
                 self.stop(Stop::Killed);
             }
         }

@@ -100,7 +100,7 @@ pub struct GroupKeeper {
 }
 
 /// The progress of the snapshots that a group's leader is sending.
-fn snapshots(group: &Group) -> Vec<Transfer> {
+pub(super) fn snapshots(group: &Group) -> Vec<Transfer> {
     if !group.leads() {
         return Vec::new();
     }

@@ -2,18 +2,23 @@
 //! problems that nodes report about themselves. None of it is persisted, except the names of PDs.
 //!
 //! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
-//! (`safe_time`), disk space (`disks`), and standby PDs (`pds`).
+//! (`safe_time`), disk space (`disks`), standby PDs (`pds`), the progress of replicas that catch up
+//! (`copies`), and long scripts (`scripts`).
 
 mod archives;
+mod copies;
 mod disks;
 mod lag;
 mod pds;
 mod replicas;
 mod safe_time;
+mod scripts;
 
 use super::State;
 use super::problems::{count_groups, named_groups};
-use flotilla_topology::api::{ClusterHealth, MemberHealth, NodeReport, PdRequest, ReplicaStatus};
+use flotilla_topology::api::{
+    ClusterHealth, MemberHealth, NodeLoad, NodeReport, PdRequest, ReplicaStatus,
+};
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use replicas::Progress;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +117,11 @@ impl State {
     pub(super) fn report_of(&self, node: &str) -> Option<&NodeReport> {
         let health = self.live.reports.nodes.get(node)?;
         health.report.as_ref().filter(|_| self.live.shown.nodes.contains(node))
+    }
+
+    /// The last loads of the live nodes, with their names.
+    fn live_loads(&self) -> impl Iterator<Item = (&String, &Arc<NodeLoad>)> {
+        self.live.loads.iter().filter(|(name, _)| self.report_of(name).is_some())
     }
 
     /// The statuses of the replicas on live nodes, with their nodes.

@@ -38,6 +38,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::leader_problems),
     (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
+    (Topic::Local, State::script_problems),
     (Topic::Local, State::archive_problems),
     (Topic::Regions, State::restore_problems),
     (Topic::Local, State::replacement_problems),

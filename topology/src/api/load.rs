@@ -42,6 +42,31 @@ pub struct NodeLoad {
     /// Its disk; `None` from releases before 0.5.0, or if the file system cannot be queried.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<NodeDisk>,
+    /// The long scripts of the groups that it leads.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scripts: Vec<LongScript>,
+    /// The snapshots that it is sending.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub snapshots: Vec<super::SentSnapshot>,
+}
+
+/// A script that has run for a second or more. Its group takes no other write meanwhile.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LongScript {
+    /// The group.
+    pub group: GroupId,
+    /// It was called with `FCALL`.
+    pub function: bool,
+    /// How long it has run.
+    pub seconds: u64,
+}
+
+impl LongScript {
+    /// A script or function of this group.
+    pub fn new(group: GroupId, function: bool, seconds: u64) -> LongScript {
+        LongScript { group, function, seconds }
+    }
 }
 
 /// The disk under a node's data directory.
@@ -105,5 +130,16 @@ mod tests {
         assert!(text.contains(golden), "{text}");
         assert_eq!(serde_json::from_str::<Call>(&text).unwrap(), call);
         assert_eq!(serde_json::from_str::<PdCall>(&text).unwrap(), call.base);
+    }
+
+    #[test]
+    fn scripts_and_snapshots_have_a_fixed_json_form() {
+        let golden = concat!(
+            r#"{"groups":[],"spare_bytes":null,"warming_up":false,"#,
+            r#""scripts":[{"group":3,"function":true,"seconds":9}],"#,
+            r#""snapshots":[{"group":3,"to":"n1","done_bytes":1,"total_bytes":4,"eta_seconds":6}]}"#
+        );
+        let load: NodeLoad = serde_json::from_str(golden).unwrap();
+        assert_eq!(serde_json::to_string(&load).unwrap(), golden);
     }
 }

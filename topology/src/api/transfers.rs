@@ -60,20 +60,58 @@ impl Transfer {
             .map(|total| elapsed.as_secs_f64() * (total - done_bytes) as f64 / done_bytes as f64);
         Transfer { done_bytes, total_bytes, eta_seconds, ..self }
     }
+
+    /// How its text begins, whatever its progress.
+    pub fn label(&self) -> String {
+        format!("{} of group {} to {}: ", self.kind, self.group, self.to)
+    }
+
+    /// The time left, as the text of every copy gives it.
+    pub fn format_eta(seconds: Option<f64>) -> String {
+        match seconds {
+            Some(seconds) if seconds < 120.0 => format!("ETA {seconds:.0} s"),
+            Some(seconds) => format!("ETA {:.0} min", seconds / 60.0),
+            None => "ETA unknown".to_owned(),
+        }
+    }
 }
 
 impl fmt::Display for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Transfer { kind, group, to, .. } = self;
-        write!(f, "{kind} of group {group} to {to}: {}", format_size(self.done_bytes))?;
+        write!(f, "{}{}", self.label(), format_size(self.done_bytes))?;
         if let Some(total) = self.total_bytes {
             write!(f, " of about {}", format_size(total))?;
         }
-        match self.eta_seconds {
-            Some(seconds) if seconds < 120.0 => write!(f, ", ETA {seconds:.0} s"),
-            Some(seconds) => write!(f, ", ETA {:.0} min", seconds / 60.0),
-            None => write!(f, ", ETA unknown"),
-        }
+        write!(f, ", {}", Transfer::format_eta(self.eta_seconds))
+    }
+}
+
+/// A snapshot's [`Transfer`] in a heartbeat, in whole numbers because a `NodeLoad` is `Eq`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SentSnapshot {
+    /// The group whose state it is.
+    pub group: GroupId,
+    /// The name of the receiving node.
+    pub to: String,
+    done_bytes: u64,
+    total_bytes: Option<u64>,
+    eta_seconds: Option<u64>,
+}
+
+impl From<Transfer> for SentSnapshot {
+    fn from(transfer: Transfer) -> SentSnapshot {
+        let Transfer { group, to, done_bytes, total_bytes, eta_seconds, .. } = transfer;
+        let eta_seconds = eta_seconds.map(|seconds| seconds.round() as u64);
+        SentSnapshot { group, to, done_bytes, total_bytes, eta_seconds }
+    }
+}
+
+impl From<SentSnapshot> for Transfer {
+    fn from(snapshot: SentSnapshot) -> Transfer {
+        let SentSnapshot { group, to, done_bytes, total_bytes, eta_seconds } = snapshot;
+        let eta_seconds = eta_seconds.map(|seconds| seconds as f64);
+        Transfer { kind: TransferKind::Snapshot, group, to, done_bytes, total_bytes, eta_seconds }
     }
 }
 

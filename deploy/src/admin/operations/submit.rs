@@ -3,14 +3,19 @@
 //! The operation lives in PD. Interrupting the command does not stop it, and repeating the command
 //! follows it again.
 
+use super::settle::settle;
 use super::{POLL_INTERVAL, SILENCE_MAX};
+use crate::admin::find::Known;
+use crate::admin::hints::Hints;
 use crate::admin::pds::{self, Operator};
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
 use clap::Args;
 use flotilla_procedures::clusters::Pds;
-use flotilla_topology::api::{Operation, OperationState, PdRequest, PdResponse, ScheduleRequest};
+use flotilla_topology::api::{
+    Operation, OperationKind, OperationState, PdRequest, PdResponse, ScheduleRequest,
+};
 use flotilla_topology::units::parse_duration;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -84,6 +89,12 @@ async fn follow(how: &Submission, pds: &Pds, id: u64) -> anyhow::Result<Operatio
                 let Some(operation) = all.find(|operation| operation.id == id) else {
                     anyhow::bail!("PD no longer lists operation {id}: run this command again");
                 };
+                let copies = !matches!(operation.kind, OperationKind::TransferLeader { .. });
+                if copies && !is_late && operation.state == OperationState::Done {
+                    let (name, rpc) = (status.map.name.clone(), Some(pds.clone()));
+                    let known = Known { name, http: Vec::new(), rpc, hints: Hints::default() };
+                    settle(&[known], began, how.timeout).await;
+                }
                 if is_late || !operation.state.is_active() {
                     return Ok(operation.clone());
                 }

@@ -108,6 +108,13 @@ fn a_node_is_added_and_another_one_is_drained_under_load_and_removed() {
     assert!(demo.operate(&["operations", "transfer-leader", "1", "east-n4"]));
     assert_eq!(demo.status_of("east").map.groups[0].leader.as_ref().unwrap().node, "east-n4");
     assert!(demo.does(&["operations"]).contains("drain node east-n1"));
+    let heartbeats = || {
+        let members = demo.status_of("east").health.unwrap().members;
+        members.iter().find(|it| it.name == "east-n4").unwrap().heartbeats
+    };
+    let before = heartbeats();
+    demo.await_operations();
+    assert!(heartbeats() >= before + 2, "a status after the wait rests on new heartbeats");
     assert!(runtime.block_on(load.more_writes(100, TIMEOUT)), "no writes after the drain");
     let ran = runtime.block_on(load.stop());
 

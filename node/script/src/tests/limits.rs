@@ -63,15 +63,17 @@ fn a_kill_cannot_be_caught_and_spares_the_next_call() {
     let control = fixture.control.clone();
     assert!(!control.kill(CallKind::Script));
     let killer = std::thread::spawn(move || {
-        while !control.kill(CallKind::Script) {
+        while !matches!(control.long_call(), Some((CallKind::Script, _))) {
             std::thread::sleep(Duration::from_millis(5));
             assert!(!control.kill(CallKind::Function));
         }
+        assert!(control.kill(CallKind::Script));
     });
     let endless = "while true do pcall(function() while true do end end) end";
     assert_eq!(fixture.run(endless, &[]), Err(Stop::Killed));
     killer.join().unwrap();
     assert!(!fixture.control.kill(CallKind::Script));
+    assert_eq!(fixture.control.long_call(), None);
     assert_eq!(fixture.show("return 1"), ":1");
 }
 

@@ -1,9 +1,11 @@
 //! Measures the size and load of each replica, and the spare disk space, for PD's placement.
+//! Long scripts and snapshots are reported with them, for PD's status.
 
 use crate::process::disk::Disk;
-use crate::process::groups::GroupKeeper;
+use crate::process::groups::{GroupKeeper, snapshots};
 use flotilla_base::ticks::next_tick;
-use flotilla_topology::api::{GroupLoad, IncompleteGroup, NodeLoad};
+use flotilla_script::CallKind;
+use flotilla_topology::api::{GroupLoad, IncompleteGroup, LongScript, NodeLoad, SentSnapshot};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,6 +81,16 @@ impl Meters {
             let mark = group.incomplete().ok().flatten();
             load.incomplete
                 .extend(mark.map(|it| IncompleteGroup::new(group.context.group, it.emptied)));
+        }
+        for group in keeper.routes.groups() {
+            if let Some((kind, time)) = group.scripts.long_call()
+                && time.as_secs() > 0
+            {
+                let function = kind == CallKind::Function;
+                load.scripts.push(LongScript::new(group.context.group, function, time.as_secs()));
+            }
+            let moving = snapshots(&group).into_iter().filter(|it| it.done_bytes > 0);
+            load.snapshots.extend(moving.map(SentSnapshot::from));
         }
         load
     }

@@ -34,8 +34,8 @@ enum Lag {
 }
 
 impl Lag {
-    /// `link` is the report of a live syncer.
-    fn of(link: Option<&LinkStatus>, leader: Option<&LogLag>) -> Lag {
+    /// `link` is the report of a live syncer. `in_script`: the leader is running a long script.
+    fn of(link: Option<&LinkStatus>, leader: Option<&LogLag>, in_script: bool) -> Lag {
         let Some(link) = link else { return leader.map_or(Lag::Unknown, |lag| Lag::Leader(*lag)) };
         // Positions that were acknowledged in a lost history say nothing about this one.
         if let Some(LinkReason::SenderRolledBack | LinkReason::ReceiverRolledBack) = link.reason {
@@ -51,10 +51,14 @@ impl Lag {
             let seconds = if full_sync { link.lag_seconds } else { queued };
             return if seconds > 0.0 { Lag::Syncer(seconds) } else { Lag::Unknown };
         };
-        let just_acknowledged = link.cursor.index >= leader.index
-            && link.floor_age_seconds.is_some_and(|age| age <= LEADER_DELAY_SECONDS);
+        // The leader learns of an acknowledgement by a write, which waits like any other.
+        let is_recent = link.floor_age_seconds.is_some_and(|age| age <= LEADER_DELAY_SECONDS);
+        let has_whole_log =
+            link.cursor.index.saturating_sub(leader.index) >= leader.entries.saturating_sub(1);
+        let is_unrecorded = link.state == LinkState::Live && (in_script || has_whole_log);
+        let acknowledged = link.cursor.index >= leader.index && (is_recent || is_unrecorded);
         let margin = if link.lag_unknown { 0.0 } else { LEADER_DELAY_SECONDS };
-        match leader.seconds > queued + margin && !just_acknowledged {
+        match leader.seconds > queued + margin && !acknowledged {
             true => Lag::Leader(*leader),
             false => Lag::Syncer(queued),
         }
@@ -81,7 +85,7 @@ impl State {
     /// The lag of every peer in every synced group. `links` are the syncers' reports.
     fn lags(&self, links: &[LinkStatus]) -> BTreeMap<(GroupId, ClusterId), Lag> {
         let links: BTreeMap<_, _> = links.iter().map(|it| ((it.group, it.peer), it)).collect();
-        let leaders = self.leaders();
+        let (leaders, in_scripts) = (self.leaders(), self.groups_in_scripts());
         let mut logs = BTreeMap::new();
         for node in &self.live.shown.nodes {
             let reported = self.report_of(node).into_iter().flat_map(|report| &report.lags);
@@ -90,13 +94,13 @@ impl State {
         }
         let mut lags = BTreeMap::new();
         for group in self.durable.groups.values().filter(|group| self.is_synced(group)) {
-            let tenure = self.tenure(group);
+            let (tenure, in_script) = (self.tenure(group), in_scripts.contains(&group.id));
             let served = tenure.is_some_and(|it| self.live.shown.syncers.contains(&it.syncer));
             for peer in self.durable.present_peers() {
                 let key = (group.id, peer.id);
                 let link = links.get(&key).copied().filter(|_| served);
                 // Nothing tracks what a fenced peer lacks.
-                let lag = peer.counts().then(|| Lag::of(link, logs.get(&key).copied()));
+                let lag = peer.counts().then(|| Lag::of(link, logs.get(&key).copied(), in_script));
                 lags.insert(key, lag.unwrap_or(Lag::Unknown));
             }
         }

@@ -27,7 +27,7 @@ const STUCK_MS: u64 = 5_000;
 /// How one replica keeps up with its group.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Progress {
-    applied: u64,
+    pub(super) applied: u64,
     /// When it last applied an entry or lacked none.
     moved_ms: u64,
     /// An index that another replica had applied, and when that was noted.
@@ -37,6 +37,10 @@ pub(super) struct Progress {
     prompt: bool,
     /// How long it took to reach its last target, or has taken for this one; 0 if that was prompt.
     pub(super) lag_ms: u64,
+    /// The entries that it lacked when it began to catch up from the log, and when that was.
+    first_gap: Option<(u64, u64)>,
+    /// The time left at the mean rate at which that gap has closed.
+    pub(super) eta_seconds: Option<f64>,
 }
 
 impl Progress {
@@ -48,12 +52,25 @@ impl Progress {
             lagging: true,
             prompt: false,
             lag_ms: 0,
+            first_gap: None,
+            eta_seconds: None,
         }
+    }
+
+    /// The estimate starts over after a pause, so that a snapshot's jump does not count.
+    fn estimate(&mut self, lacks: u64, now_ms: u64) {
+        let reads_log = self.lagging && self.applied > 0 && now_ms - self.moved_ms <= STUCK_MS;
+        let first_gap = self.first_gap.filter(|(first, _)| reads_log && lacks < *first);
+        self.eta_seconds = first_gap.map(|(first, since_ms)| {
+            (now_ms - since_ms) as f64 / 1000.0 * lacks as f64 / (first - lacks) as f64
+        });
+        self.first_gap = first_gap.or(Some((lacks, now_ms)));
     }
 
     /// Takes a heartbeat. `highest` is the group's highest applied index, if it has a leader.
     fn observe(&mut self, applied: u64, highest: Option<u64>, now_ms: u64) {
         let behind = highest.filter(|highest| applied < *highest);
+        self.estimate(behind.map_or(0, |highest| highest - applied), now_ms);
         if applied != self.applied || behind.is_none() {
             (self.applied, self.moved_ms) = (applied, now_ms);
         }
@@ -88,6 +105,8 @@ enum Condition {
     NotRunning,
     /// It refuses entries for lack of disk space, which `disks` reports.
     Stopped,
+    /// It applies nothing until a snapshot has arrived.
+    Receiving,
     Stuck,
     Lagging,
     /// Its group has a leader, but this replica does not hear from it.
@@ -104,7 +123,10 @@ impl State {
         self.highest_in(self.durable.groups.keys().copied().filter(|id| !leaderless.contains(id)))
     }
 
-    fn highest_in(&self, groups: impl Iterator<Item = GroupId>) -> BTreeMap<GroupId, u64> {
+    pub(super) fn highest_in(
+        &self,
+        groups: impl Iterator<Item = GroupId>,
+    ) -> BTreeMap<GroupId, u64> {
         let mut highest: BTreeMap<GroupId, u64> = groups.map(|id| (id, 0)).collect();
         for (_, replica) in self.live_replicas() {
             highest.entry(replica.group).and_modify(|it| *it = replica.applied.index.max(*it));
@@ -151,8 +173,11 @@ impl State {
         let condition = if report.is_some_and(|report| lists(&report.leaderless)) {
             Condition::CutOff
         } else if lacks > 0 && progress.lagging {
-            let stuck = self.live.now_ms - progress.moved_ms > STUCK_MS;
-            if stuck { Condition::Stuck } else { Condition::Lagging }
+            match self.snapshot_to(group, &replica.node) {
+                Some(_) => Condition::Receiving,
+                None if self.live.now_ms - progress.moved_ms > STUCK_MS => Condition::Stuck,
+                None => Condition::Lagging,
+            }
         } else if (lacks > 0 && !progress.prompt)
             || report.is_some_and(|report| report.stopping || lists(&report.stalled))
         {
@@ -184,7 +209,7 @@ impl State {
         let highest = self.highest_applied();
         let lags = |group: GroupId, replica: &ReplicaInfo| {
             let (condition, _) = self.condition(group, replica, highest.get(&group).copied());
-            matches!(condition, Condition::Stuck | Condition::Lagging)
+            matches!(condition, Condition::Receiving | Condition::Stuck | Condition::Lagging)
                 && self.live.shown.nodes.contains(&replica.node)
         };
         let groups = self.durable.groups.values();
@@ -216,7 +241,7 @@ impl State {
     /// One line for each live node and each condition that its replicas are in.
     pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>) {
         let highest = self.highest_applied();
-        let mut found: BTreeMap<(&String, Condition), (Vec<GroupId>, u64)> = BTreeMap::new();
+        let mut found: BTreeMap<(&String, Condition), (Vec<_>, u64)> = BTreeMap::new();
         for group in self.durable.groups.values() {
             for replica in
                 group.replicas.iter().filter(|it| self.live.shown.nodes.contains(&it.node))
@@ -227,26 +252,32 @@ impl State {
                 }
                 let (condition, lacks) =
                     self.condition(group.id, replica, highest.get(&group.id).copied());
-                let (groups, entries) = found.entry((&replica.node, condition)).or_default();
-                groups.push(group.id);
+                let (replicas, entries) = found.entry((&replica.node, condition)).or_default();
+                replicas.push((group.id, replica));
                 *entries += lacks;
             }
         }
-        for ((node, condition), (groups, entries)) in found {
-            let groups = named_groups(&groups);
+        for ((node, condition), (replicas, entries)) in found {
+            let groups = named_groups(&Vec::from_iter(replicas.iter().map(|it| it.0)));
             lines.push(match condition {
                 Condition::NotRunning => format!(
                     "node `{node}` is not running its replicas of {groups}: wait if it has just \
                      started; otherwise check its log"
                 ),
+                Condition::Receiving => format!(
+                    "node `{node}` is receiving {groups}: {}; stop no other node until it has \
+                     caught up",
+                    self.copies_progress(&replicas)
+                ),
                 Condition::Stuck => format!(
                     "node `{node}` is {entries} entries behind in {groups} and is not advancing: \
-                     it is receiving a snapshot or is stuck; check its log and the leader's, and \
+                     it waits for a snapshot or is stuck; check its log and the leader's, and \
                      stop no other node"
                 ),
                 Condition::Lagging => format!(
                     "node `{node}` is {entries} entries behind in {groups} and is catching up: \
-                     stop no other node until it has caught up"
+                     {}; stop no other node until it has caught up",
+                    self.copies_progress(&replicas)
                 ),
                 Condition::CutOff => format!(
                     "node `{node}` does not hear from the leader of {groups}: wait if it has just \

@@ -311,12 +311,20 @@ impl State {
 
     /// The operations, for the cluster's status.
     pub(in crate::state) fn schedule_status(&self) -> ScheduleStatus {
+        self.schedule_with_copies(|_| true)
+    }
+
+    /// The operations, with the progress of the copies of those kinds that are `wanted`.
+    fn schedule_with_copies(&self, wanted: fn(&OperationKind) -> bool) -> ScheduleStatus {
         let Schedule { rules, operations, moves, .. } = self.schedule();
         let mut operations = operations.clone();
         operations.sort_by_key(|operation| operation.id);
         for operation in operations.iter_mut().filter(|it| it.state == OperationState::Running) {
             if let Some(why) = self.live.rounds.waiting.get(&operation.id) {
                 operation.detail.clone_from(why);
+            }
+            if wanted(&operation.kind) {
+                self.add_copies(operation);
             }
         }
         let due = self.can_schedule() && !self.is_examined();
@@ -330,7 +338,9 @@ impl State {
 
     /// Operations are notices rather than problems: the cluster serves as usual meanwhile.
     pub(in crate::state) fn schedule_notices(&self, lines: &mut Vec<String>) {
-        for Operation { id, kind, state, done, total, detail } in self.schedule_status().active() {
+        // A replica that is rebuilt is a problem, and that line has its progress.
+        let status = self.schedule_with_copies(|it| !matches!(it, OperationKind::Rebuild { .. }));
+        for Operation { id, kind, state, done, total, detail } in status.active() {
             let (state, colon) = (state.word(), if detail.is_empty() { "" } else { ": " });
             lines.push(format!(
                 "operation {id} ({kind}) is {state}, {done} of {total} steps done{colon}{detail}"

@@ -3,8 +3,9 @@
 use super::*;
 use crate::state::schedule::reachable_leaders::{CONFIRM_MS, HOLD_MS};
 use crate::state::schedule::stuck::STUCK_MS;
-use flotilla_topology::api::{LogLag, NodeReport};
+use flotilla_topology::api::{LogLag, LongScript, NodeLoad, NodeReport, Transfer, TransferKind};
 use flotilla_topology::ids::Role;
+use std::time::Duration;
 
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const WEST: ClusterId = ClusterId(2);
@@ -15,6 +16,7 @@ struct Cluster {
     world: World,
     applied: [u64; 3],
     reports: [NodeReport; 3],
+    loads: [Option<NodeLoad>; 3],
     /// Nodes that send no heartbeats.
     silent: Vec<&'static str>,
     /// Live syncers, and what each reports for every group that it holds.
@@ -27,8 +29,8 @@ impl Cluster {
         settings.peers.truncate(usize::from(peers));
         let mut world = World::new(settings);
         NODES.iter().for_each(|name| drop(world.register(name, "e1")));
-        let (reports, silent, syncers) = Default::default();
-        let mut cluster = Cluster { world, applied: [1; 3], reports, silent, syncers };
+        let (reports, loads, silent, syncers) = Default::default();
+        let mut cluster = Cluster { world, applied: [1; 3], reports, loads, silent, syncers };
         if peers {
             cluster.start_syncer("s1");
         }
@@ -74,7 +76,13 @@ impl Cluster {
             replica.applied.index = self.applied[node];
         }
         let report = Some(self.reports[node].clone());
-        self.world.ask(PdRequest::NodeHeartbeat { name: name.into(), replicas, report });
+        self.world.input(Input::Request {
+            process: 0,
+            certificate_seconds_left: None,
+            level: FormatLevel::CURRENT,
+            load: self.loads[node].clone(),
+            request: PdRequest::NodeHeartbeat { name: name.into(), replicas, report },
+        });
     }
 
     fn problems(&self) -> String {
@@ -148,6 +156,53 @@ fn a_replica_that_stops_applying_is_unready_at_once_and_a_problem_within_seconds
     cluster.shows(
         "node `n2` is 8 entries behind in 8 groups (1, 2, 3, 4, 5, 6, 7, 8) and is not advancing",
     );
+}
+
+#[test]
+fn a_replica_that_catches_up_has_one_line_with_its_progress() {
+    let mut cluster = Cluster::new(false);
+    cluster.applied = [9_000, 1, 9_000];
+    let mut load = NodeLoad::default();
+    for id in 1..=8 {
+        let snapshot = Transfer::new(TransferKind::Snapshot, GroupId(id), "n2".into());
+        load.snapshots.push(snapshot.at(10 << 20, Some(40 << 20), Duration::from_secs(7)).into());
+    }
+    cluster.loads[0] = Some(load);
+    cluster.pass(7_000);
+    assert_eq!(cluster.problems().lines().count(), 1, "{}", cluster.problems());
+    cluster.shows("snapshot of group 4 to n2: 10.0 MiB of about 40.0 MiB, ETA 21 s; and 4 more");
+    assert_eq!(cluster.world.state.catching_up_groups().len(), 8, "their leaders stay");
+
+    cluster.loads[0] = Some(NodeLoad::default());
+    for (applied, eta) in [(8_000, "unknown"), (8_200, "2 s")] {
+        cluster.applied[1] = applied;
+        cluster.pass(500);
+        cluster.shows(&format!("log of group 1 to n2: entry {applied} of 9000, ETA {eta}"));
+    }
+}
+
+#[test]
+fn a_long_script_is_named_and_its_syncer_is_not_blamed() {
+    let mut cluster = Cluster::new(true);
+    cluster.leaders_measure(23.0);
+    cluster.reports.iter_mut().for_each(|report| report.lags.truncate(1));
+    let mut with = |cursor: u64, script: Option<(bool, u64)>| {
+        let link = cluster.syncers.get_mut("s1").unwrap();
+        (link.cursor.index, link.floor_age_seconds) = (cursor, Some(23.0));
+        let mut load = NodeLoad::default();
+        load.scripts.extend(script.map(|it| LongScript::new(GroupId(1), it.0, it.1)));
+        cluster.loads[0] = Some(load);
+        cluster.pass(500);
+        (cluster.problems(), cluster.world.state.unheard_groups().len())
+    };
+    let line = "writes to group 1 wait for a script on node `n1`: it has run for 23 s; let it \
+                finish, or stop it without effect with `SCRIPT KILL`";
+    assert_eq!(with(120, Some((false, 23))), (line.to_owned(), 0));
+    assert!(with(120, Some((true, 23))).0.ends_with("`FUNCTION KILL`"));
+    assert_eq!(with(120, Some((false, 5))), (String::new(), 0));
+    assert_eq!(with(99, Some((false, 23))).1, 1, "the peer does lack a write");
+    assert_eq!(with(148, None).1, 1);
+    assert_eq!(with(149, None), (String::new(), 0), "the peer has the whole log");
 }
 
 #[test]

@@ -358,3 +358,19 @@ fn quorum_and_spread_hold_through_random_operations_deaths_and_pd_failovers() {
         }
     }
 }
+
+#[test]
+fn the_drain_of_a_dead_node_shows_the_progress_of_its_copies() {
+    let mut cluster = Cluster::new("a1 a2 a3 a4", 1);
+    (cluster.stalled, cluster.index) = (true, 700);
+    cluster.kill("a1");
+    cluster.run(SILENCE_MS + 2_000);
+    cluster.request(drain("a1"));
+    cluster.run(8_000);
+    let (progress, schedule) = ("entry 0 of 700, ETA unknown", cluster.schedule());
+    assert!(schedule.active().any(|it| it.detail.contains(progress)), "{schedule:?}");
+    assert!(cluster.world.state.health().notices.concat().contains(progress));
+    cluster.stalled = false;
+    cluster.settle();
+    assert!(cluster.schedule().operations.iter().all(|it| !it.detail.contains("ETA")));
+}

@@ -104,6 +104,7 @@ fn forwarded_writes_wait_for_a_script_that_outlasts_their_deadline() {
     demo.redis("east", 0).becomes(&["CONFIG", "SET", "lua-time-limit", "5000"], "OK");
     let writers = [0, 1, 2].map(|node| send(&demo, node, &["INCR", "a"]));
     std::thread::sleep(LONG);
+    demo.status_says("wait for a script on node");
     assert_eq!(demo.redis("east", 1).call(&["SCRIPT", "KILL"]), "OK");
     assert_killed(caller);
     for mut writer in writers {
