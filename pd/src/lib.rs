@@ -22,6 +22,8 @@ mod time_series;
 
 mod checkpoints;
 
+mod capped_links;
+
 mod versions;
 
 mod definitions;

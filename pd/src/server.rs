@@ -186,6 +186,7 @@ async fn answer(
             recorder.versions.add_for(caller, status);
             if let Some(facts) = &mut response.facts {
                 recorder.versions.add_checkpoints(status, facts);
+                recorder.versions.add_caps(status, facts);
             }
         }
         PdResponse::Refused { reason } | PdResponse::Taken { reason, .. } => {

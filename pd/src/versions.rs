@@ -1,8 +1,8 @@
-//! The version of each member, whether it lacks a password, its locked keys and its checkpoints,
-//! from its heartbeats. No decision depends on these, so they are kept beside the state machine and
-//! added to the status on the way out.
+//! The version of each member, whether it lacks a password, its locked keys, its checkpoints and
+//! the bandwidth caps that it has reached, from its heartbeats. No decision depends on these, so
+//! they are kept beside the state machine and added to the status on the way out.
 
-use crate::checkpoints;
+use crate::{capped_links, checkpoints};
 use flotilla_topology::api::{
     Call, ClusterMap, ClusterStatus, Facts, LockedKey, MemberVersion, NodeCheckpoint, PdRequest,
     RESTORE_PROBLEM_PREFIX, RewindCheckpoint, VERSION,
@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 
 /// More than a cluster can have. A standby prunes nothing, so it needs a limit.
 const MEMBERS_MAX: usize = 512;
+/// The most peers that a cluster can have. Further caps are dropped.
+const CAPS_MAX: usize = 254;
 /// Longer versions are cut off.
 const VERSION_CHARS_MAX: usize = 64;
 
@@ -23,6 +25,7 @@ struct Caller {
     unprotected: bool,
     locked_keys: Vec<LockedKey>,
     checkpoints: Vec<NodeCheckpoint>,
+    reached_caps: Vec<(String, u64)>,
 }
 
 fn locked_key_problem(map: &ClusterMap, key: &LockedKey, reader: Role) -> Option<String> {
@@ -64,7 +67,10 @@ impl Versions {
             let checkpoints =
                 call.checkpoints.iter().take(NodeCheckpoint::REWINDS_MAX).cloned().collect();
             let unprotected = call.unprotected;
-            known.insert(key, Caller { release, unprotected, locked_keys, checkpoints });
+            let caps = call.reached_caps.iter().take(CAPS_MAX);
+            let reached_caps = caps.map(|(peer, cap)| (peer.clone(), *cap)).collect();
+            let caller = Caller { release, unprotected, locked_keys, checkpoints, reached_caps };
+            known.insert(key, caller);
         }
     }
 
@@ -83,6 +89,20 @@ impl Versions {
         if let Some(health) = &mut status.health {
             let all = facts.rewind_checkpoints.iter();
             health.notices.extend(all.map(|it| checkpoints::notice(&status.map.name, it)));
+        }
+    }
+
+    /// Adds the bandwidth caps that live syncers have reached, and a notice if a home is alone.
+    pub(crate) fn add_caps(&self, status: &mut ClusterStatus, facts: &mut Facts) {
+        let members = status.health.iter().flat_map(|health| &health.members);
+        for syncer in members.filter(|it| it.alive && it.role == Role::Syncer) {
+            if let Some(caller) = self.0.lock().get(&(Role::Syncer, syncer.name.clone())) {
+                facts.reached_caps.extend(caller.reached_caps.iter().cloned());
+            }
+        }
+        let notices = capped_links::notices(status, facts);
+        if let Some(health) = &mut status.health {
+            health.notices.extend(notices);
         }
     }
 

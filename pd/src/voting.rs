@@ -94,6 +94,7 @@ mod tests {
             automatic: false,
             waits: false,
             strict: None,
+            alone_after_ms: None,
             set: None,
             max_loss_ms: 0,
             forced: true,

@@ -87,7 +87,12 @@ pub struct AssignArgs {
     /// on alone. With two clusters, writes then stop while either is down.
     #[arg(long, requires = "auto")]
     strict: bool,
-    /// Turn --strict off.
+    /// With --wait-regions 1: be strict for this long, at least 2s, and then go on alone. A home
+    /// that is alone then slows its writers while the link catches up.
+    #[arg(long, value_parser = parse_duration, value_name = "TIME", requires = "auto")]
+    #[arg(conflicts_with_all = ["strict", "no_strict", "manual"])]
+    alone_after: Option<Duration>,
+    /// Turn --strict and --alone-after off.
     #[arg(long, requires = "auto", conflicts_with = "strict")]
     no_strict: bool,
     /// Turn automatic failover off. With --force it needs no majority: make sure that no other
@@ -244,10 +249,16 @@ pub fn switchover(args: SwitchoverArgs) -> anyhow::Result<ExitCode> {
 
 /// Runs `flotilla namespace home`. A refused policy moves no home.
 pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
-    let AssignArgs { name, auto, manual, max_loss, wait_regions, checks, .. } = args;
+    let AssignArgs { name, auto, manual, max_loss, wait_regions, alone_after, checks, .. } = args;
     let strict = (args.strict || args.no_strict).then_some(args.strict);
-    let wanted =
-        policy::Wanted { automatic: auto, max_loss, wait_regions, strict, force: checks.force };
+    let wanted = policy::Wanted {
+        automatic: auto,
+        max_loss,
+        wait_regions,
+        strict,
+        alone_after,
+        force: checks.force,
+    };
     args.common.run(async |clusters, deadline, report| {
         let target = clusters.find(&args.cluster)?;
         let changes = match auto || manual {

@@ -42,8 +42,9 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
             (true, false) => format!("{} (learning)", voter.name),
             (true, true) => voter.name.clone(),
         });
+        let alone_after = status.alone_after_ms.map(|ms| ms.div_ceil(1000));
         let line = format!(
-            "{}{}, {} {}, voters {}; {}",
+            "{}{}{}, {} {}, voters {}; {}",
             match status.wait_regions {
                 0 => format!("max loss {} s", status.max_loss_ms.div_ceil(1000)),
                 _ if status.refusing => "strict, REFUSING writes".to_owned(),
@@ -51,6 +52,7 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
                 _ if status.alone => "NOT waiting for another region".to_owned(),
                 _ => "writes wait for another region".to_owned(),
             },
+            alone_after.map_or(String::new(), |seconds| format!(", alone after {seconds} s")),
             status.set.as_ref().map_or(String::new(), |set| format!(", {set} move together")),
             status.home,
             if status.leased { "holds the lease" } else { "has NO lease" },

@@ -1,5 +1,6 @@
 //! Home namespaces: switchovers, failovers, failbacks, and how clients find the home.
 
+mod alone_after;
 pub mod automatic;
 mod conditions;
 pub mod cut_off;

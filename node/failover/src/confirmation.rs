@@ -3,7 +3,8 @@
 //! The leader waits for a peer. If none confirms for a while, it asks the voters to record that the
 //! group is alone, and stops waiting once a majority has. When a peer keeps up again, the leader
 //! first waits again, and clears the mark once the peer has everything from before that point.
-//! A strict leader refuses new writes where another would ask for the mark.
+//! A strict leader refuses new writes where another would ask for the mark. With `--alone-after`
+//! it does so for that time, and then asks.
 
 use crate::messages::AloneFlag;
 use crate::record::FlagOrder;
@@ -61,6 +62,10 @@ pub struct Observed {
     pub recorded: bool,
     /// The group's policy is strict.
     pub strict: bool,
+    /// The value of `--alone-after`.
+    pub alone_after_ms: Option<u64>,
+    /// The voters have recorded some group of the home as alone, so no wait keeps it protected.
+    pub home_is_alone: bool,
 }
 
 impl Confirmation {
@@ -108,11 +113,15 @@ impl Confirmation {
         if is_confirmed {
             self.probe = (seen.written, now_ms);
         }
-        let is_late = !seen.has_peer || (!is_confirmed && waited_ms >= ALONE_AFTER_MS);
-        let keeps_up = is_confirmed && waited_ms < ALONE_AFTER_MS / 2;
-        self.refuses = seen.strict && (is_late || (self.refuses && !is_confirmed));
+        let is_late = |limit_ms: u64| !seen.has_peer || (!is_confirmed && waited_ms >= limit_ms);
+        let limit_ms = seen.alone_after_ms.unwrap_or(ALONE_AFTER_MS);
+        let gives_up = is_late(if seen.home_is_alone { ALONE_AFTER_MS } else { limit_ms });
+        let keeps_up = is_confirmed && waited_ms < ALONE_AFTER_MS.min(limit_ms / 2);
+        let still_waits = matches!(self.mode, Mode::Waiting { .. }) && !gives_up;
+        let is_strict = seen.strict || (seen.alone_after_ms.is_some() && still_waits);
+        self.refuses = is_strict && (is_late(ALONE_AFTER_MS) || (self.refuses && !is_confirmed));
         let next = match self.mode {
-            Mode::Waiting { .. } if is_late && !seen.strict => Mode::Leaving,
+            Mode::Waiting { .. } if gives_up && !seen.strict => Mode::Leaving,
             Mode::Waiting { unconfirmed } => {
                 Mode::Waiting { unconfirmed: unconfirmed.filter(|written| !has(*written)) }
             }
@@ -145,5 +154,52 @@ impl Confirmation {
             !is_cleared || flaws::has(Flaw::MarkClearedEarly),
             "rule 5: a group waits for a peer before it clears its flag"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One write that the peer lacks.
+    const CUT: Observed = Observed {
+        written: Hlc(2),
+        delivered: Some(Hlc(1)),
+        has_peer: true,
+        recorded: true,
+        strict: false,
+        alone_after_ms: Some(10_000),
+        home_is_alone: false,
+    };
+
+    fn after(seen: Observed, end_ms: u64) -> Confirmation {
+        let mut state = Confirmation::new(FlagOrder::default(), seen.written, 0);
+        (0..=end_ms).step_by(100).for_each(|now_ms| state.step(seen, now_ms));
+        state
+    }
+
+    #[test]
+    fn a_leader_is_strict_for_the_time_of_alone_after() {
+        let course = |seen| {
+            [1_900, 2_100, 9_900, 10_100].map(|end_ms| match after(seen, end_ms) {
+                state if state.refuses() => "refuses",
+                state if state.is_alone() => "alone",
+                _ => "waits",
+            })
+        };
+        assert_eq!(course(CUT), ["waits", "refuses", "refuses", "alone"]);
+        let default = Observed { alone_after_ms: None, ..CUT };
+        assert_eq!(course(default), ["waits", "alone", "alone", "alone"]);
+        assert_eq!(course(Observed { strict: true, ..default })[3], "refuses");
+        assert_eq!(course(Observed { alone_after_ms: Some(2_000), ..CUT }), course(default));
+        assert_eq!(course(Observed { home_is_alone: true, ..CUT }), course(default));
+        assert_eq!(course(Observed { has_peer: false, ..CUT }), ["alone"; 4]);
+    }
+
+    #[test]
+    fn a_cut_that_ends_in_time_leaves_the_home_protected() {
+        let mut state = after(CUT, 9_000);
+        state.step(Observed { delivered: Some(CUT.written), ..CUT }, 9_100);
+        assert!(!state.refuses() && state.mark().is_some_and(|it| !it.alone));
     }
 }

@@ -38,6 +38,7 @@ struct Answer {
     granted: Option<Home>,
     marks: BTreeMap<GroupId, AloneFlag>,
     lost: BTreeMap<GroupId, Position>,
+    alone: bool,
 }
 
 /// What a node has heard from the voters about one namespace.
@@ -80,7 +81,8 @@ impl Holder {
         }
         let marks = claim.led.iter().filter_map(|led| Some((led.group, led.mark?))).collect();
         let granted = grant.granted.then_some(terms.home);
-        self.answers.insert(voter, Answer { asked_ms, version, granted, marks, lost: grant.lost });
+        let (lost, alone) = (grant.lost, grant.alone);
+        self.answers.insert(voter, Answer { asked_ms, version, granted, marks, lost, alone });
         if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
             self.policy = Some(grant.policy);
         }
@@ -136,6 +138,13 @@ impl Holder {
     pub fn is_rolled_back(&self, group: GroupId, progress: &Progress, now_ms: u64) -> bool {
         let recent = self.answers.values().filter(|it| now_ms < it.asked_ms + LEASE_USED_MS);
         recent.filter_map(|it| it.lost.get(&group)).any(|known| progress.has_lost(*known))
+    }
+
+    /// Under `--alone-after`: whether a majority has recorded any group of this home as alone.
+    pub fn is_alone(&self, guard: &Guard, home: Home) -> bool {
+        guard.has_majority(|id| {
+            self.answers.get(&id).is_some_and(|it| it.alone && it.granted == Some(home))
+        })
     }
 
     /// Whether a majority has recorded a group's mark under the assignment `home`.

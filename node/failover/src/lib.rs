@@ -26,6 +26,7 @@ pub mod clock;
 pub mod confirmation;
 pub mod lease;
 pub mod messages;
+pub mod pacing;
 pub mod policy;
 pub mod progress;
 pub mod record;

@@ -147,6 +147,9 @@ pub struct Grant {
     /// The groups of the claim that have gone back, each with the position that it had.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub lost: BTreeMap<GroupId, Position>,
+    /// Under `--alone-after`: some group of the home is recorded as alone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub alone: bool,
 }
 
 /// What two voters tell each other. It is complete each time, so it may be lost or repeated.
@@ -205,6 +208,10 @@ pub struct Change {
     pub waits: bool,
     /// See [`Guard::strict`](crate::policy::Guard::strict). `None` keeps it while `waits` holds.
     pub strict: Option<bool>,
+    /// See [`Guard::alone_after_ms`](crate::policy::Guard::alone_after_ms). `None` keeps it while
+    /// `waits` holds, unless `strict` is given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alone_after_ms: Option<u64>,
     /// See [`Policy::set`]. `None` keeps it.
     pub set: Option<String>,
     /// See [`Policy::max_loss_ms`].
@@ -213,6 +220,18 @@ pub struct Change {
     pub forced: bool,
     /// Check the change, and do not make it.
     pub dry_run: bool,
+}
+
+impl Change {
+    /// The values of `--strict` and `--alone-after` that follow these. Each replaces the other.
+    pub fn strictness(&self, before: (bool, Option<u64>)) -> (bool, Option<u64>) {
+        match (self.strict, self.alone_after_ms) {
+            _ if !self.waits => (false, None),
+            (None, None) => before,
+            (Some(true), _) => (true, None),
+            (_, alone_after_ms) => (false, alone_after_ms),
+        }
+    }
 }
 
 /// The payload of a request or a reply.
@@ -227,4 +246,30 @@ pub fn decode_request(payload: &[u8]) -> Result<Request, RpcRefused> {
         return Err(refused(format!("a request to a voter may have {REQUEST_BYTES_MAX} bytes")));
     }
     serde_json::from_slice(payload).map_err(|error| refused(format!("malformed request: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strict_and_alone_after_replace_each_other_and_stay_if_both_are_left_out() {
+        let released = concat!(
+            r#"{"namespace":"a","automatic":true,"waits":true,"strict":null,"set":null,"#,
+            r#""max_loss_ms":0,"forced":false,"dry_run":false}"#
+        );
+        let plain: Change = serde_json::from_str(released).unwrap();
+        assert_eq!(serde_json::to_string(&plain).unwrap(), released);
+        for before in [(false, None), (true, None), (false, Some(9_000))] {
+            let after = |strict, alone_after_ms| {
+                Change { strict, alone_after_ms, ..plain.clone() }.strictness(before)
+            };
+            assert_eq!(after(None, None), before);
+            assert_eq!(after(Some(true), None), (true, None));
+            assert_eq!(after(Some(false), None), (false, None));
+            assert_eq!(after(None, Some(5_000)), (false, Some(5_000)));
+            assert_eq!(after(Some(false), Some(5_000)), (false, Some(5_000)));
+            assert_eq!(Change { waits: false, ..plain.clone() }.strictness(before), (false, None));
+        }
+    }
 }

@@ -28,11 +28,20 @@ pub struct Guard {
     /// With `waits`: the group is never alone, and refuses writes instead. Needs format level 4.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
+    /// With `waits`, in place of `strict`: the group is strict for this long before it goes on
+    /// alone, and then [paces](crate::pacing) its writers. Needs format level 5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alone_after_ms: Option<u64>,
     /// The clusters and witnesses that vote.
     pub voters: Clusters,
 }
 
 impl Guard {
+    /// Whether the group refuses writes that no peer would confirm, at least for a time.
+    pub fn may_refuse(&self) -> bool {
+        self.strict || self.alone_after_ms.is_some()
+    }
+
     /// How many voters are a majority.
     pub fn majority(&self) -> usize {
         self.voters.len() / 2 + 1

@@ -119,6 +119,9 @@ pub struct NamespaceStatus {
     /// Whether `--strict` is set.
     #[serde(default)]
     pub strict: bool,
+    /// The value of `--alone-after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alone_after_ms: Option<u64>,
     /// The home is strict, and refuses writes because no peer confirms them.
     #[serde(default)]
     pub refusing: bool,

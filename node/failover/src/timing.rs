@@ -22,7 +22,8 @@ pub const IMPAIRED_MS: u64 = 8_000;
 pub const BID_MS: u64 = 2_000;
 /// Candidates bid in the order of their ids, this far apart.
 pub const BID_STAGGER_MS: u64 = 750;
-/// How long a write waits for a peer before its group asks to continue alone.
+/// How long a write waits for a peer before its group asks to continue alone, or refuses new
+/// writes. It is also the least `--alone-after`.
 pub const ALONE_AFTER_MS: u64 = 2_000;
 /// How long an automatic home holds writes after a cold start, unless its peers confirm it sooner.
 /// By then its lease rests on requests that told the voters about that start.

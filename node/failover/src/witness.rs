@@ -23,8 +23,9 @@ use std::time::{Duration, Instant};
 use tokio::net::TcpListener;
 
 const FILE: &str = "votes.json";
-/// Format 2 is written while a policy is strict, which release 0.3.0 would ignore.
-const FORMAT: u32 = 2;
+/// Format 2 is written while a policy is strict, which release 0.3.0 would ignore, and format 3
+/// while one has `--alone-after`, which release 0.4.0 would.
+const FORMAT: u32 = 3;
 /// Requests that wait for the voter. More are refused.
 const REQUESTS_MAX: usize = 1_024;
 const TICK: Duration = Duration::from_millis(100);
@@ -194,7 +195,12 @@ impl Keeper {
 
     fn store(&mut self) -> Result<(), String> {
         let (records, positions) = (self.voter.records().clone(), self.voter.positions());
-        let format = if records.values().any(|it| it.policy.guard.strict) { FORMAT } else { 1 };
+        let formats = records.values().map(|it| match &it.policy.guard {
+            guard if guard.alone_after_ms.is_some() => FORMAT,
+            guard if guard.strict => 2,
+            _ => 1,
+        });
+        let format = formats.max().unwrap_or(1);
         let file = Stored { format, id: self.id, records, positions };
         let json = serde_json::to_vec_pretty(&file).map_err(|error| error.to_string())?;
         files::replace(&self.path, &checked_json::add(&json))

@@ -28,6 +28,8 @@ pub struct Wanted {
     pub wait_regions: Option<u8>,
     /// Whether `--strict` or `--no-strict` was given.
     pub strict: Option<bool>,
+    /// The value of `--alone-after`.
+    pub alone_after: Option<Duration>,
     /// Turn automatic failover off without a majority.
     pub force: bool,
 }
@@ -44,6 +46,9 @@ pub async fn prepare(
     let (namespaces, level) = (snapshot.expand(name), snapshot.statuses[&target].map.level);
     if wanted.strict == Some(true) && level < FormatLevel::FOUR {
         bail!("refused: --strict needs format level 4: upgrade `{}`", clusters.name(target));
+    }
+    if wanted.alone_after.is_some() {
+        check_alone_after(clusters, target, level)?;
     }
     let set = (namespaces.len() > 1).then(|| name.to_owned());
     for namespace in namespaces {
@@ -63,11 +68,15 @@ pub async fn prepare(
         if wanted.strict == Some(true) && !waits {
             bail!("refused: --strict needs --wait-regions 1");
         }
+        if wanted.alone_after.is_some() && !waits {
+            bail!("refused: --alone-after needs --wait-regions 1");
+        }
         let change = Change {
             namespace,
             automatic: wanted.automatic,
             waits,
             strict: wanted.strict,
+            alone_after_ms: wanted.alone_after.map(|time| time.as_millis() as u64),
             set: set.clone().or_else(|| known?.set.clone()),
             max_loss_ms: max_loss_ms
                 .or(known.map(|it| it.max_loss_ms))
@@ -81,6 +90,13 @@ pub async fn prepare(
     Ok(changes)
 }
 
+fn check_alone_after(clusters: &Clusters, at: ClusterId, level: FormatLevel) -> anyhow::Result<()> {
+    if level < FormatLevel::FIVE {
+        bail!("refused: --alone-after needs format level 5: upgrade `{}`", clusters.name(at));
+    }
+    Ok(())
+}
+
 /// Makes the changes, and waits until they are in force.
 pub async fn apply(
     clusters: &Clusters,
@@ -92,7 +108,8 @@ pub async fn apply(
     let Some(automatic) = changes.first().map(|change| change.automatic) else { return Ok(()) };
     let (voter, mut names) = (Voter::of(clusters, target)?, Vec::new());
     let before = voter.status().await?;
-    let (is_relaxed, mut is_strict) = (changes[0].strict == Some(false), false);
+    let (mut is_relaxed, mut is_strict) = (changes[0].strict == Some(false), false);
+    let mut times_ms = BTreeSet::<u64>::new();
     let set = changes[0].set.clone().filter(|_| automatic);
     if !automatic {
         let policies = clusters.status(target).await?.facts.failover;
@@ -106,7 +123,12 @@ pub async fn apply(
     for change in changes {
         let name = change.namespace.clone();
         let was = before.namespace(&name).filter(|known| known.automatic);
-        let strict = change.waits && change.strict.unwrap_or(was.is_some_and(|it| it.strict));
+        let (strict, alone_after_ms) =
+            change.strictness(was.map_or((false, None), |it| (it.strict, it.alone_after_ms)));
+        times_ms.extend(alone_after_ms.filter(|_| automatic));
+        is_relaxed |=
+            change.alone_after_ms.is_some() && was.is_some_and(|it| it.obstacle.is_some());
+        report.changed |= automatic && was.and_then(|it| it.alone_after_ms) != alone_after_ms;
         is_strict |= automatic && strict;
         let was = was.map(|it| (it.wait_regions == 1, it.strict, it.max_loss_ms));
         report.changed |= was != automatic.then_some((change.waits, strict, change.max_loss_ms));
@@ -146,7 +168,15 @@ pub async fn apply(
             "strict: writes are refused while no other region confirms them, also after a takeover",
         );
     }
-    // `--no-strict` is for a home whose standby is lost, so it must not wait for one.
+    for ms in times_ms {
+        report.say(format!(
+            "the home waits {} s for another region before it goes on alone, and then slows its \
+             writers while the link catches up",
+            ms.div_ceil(1000)
+        ));
+    }
+    // `--no-strict` is for a home whose standby is lost, so it must not wait for one. Neither must
+    // `--alone-after` in a home that was unprotected already.
     wait_until(&voter, &names, deadline, report, if is_relaxed { unwritable } else { unprotected })
         .await?;
     if automatic && !report.dry_run {
@@ -175,6 +205,7 @@ pub async fn reinstate(
         automatic,
         waits: policy.waits,
         strict: Some(policy.strict),
+        alone_after_ms: policy.alone_after_ms,
         set: policy.set.clone(),
         max_loss_ms: policy.max_loss_ms,
         forced: false,
@@ -186,6 +217,10 @@ pub async fn reinstate(
             Ok(checked.map_or_else(Polled::Pending, Polled::Ready))
         })
         .await?;
+    }
+    // A PD of an earlier release would ignore the option.
+    if policies.iter().any(|(_, policy)| policy.alone_after_ms.is_some()) {
+        check_alone_after(clusters, target, clusters.status(target).await?.map.level)?;
     }
     let names = Vec::from_iter(policies.iter().map(|(name, _)| name.clone()));
     let before = voter.status().await?;

@@ -10,6 +10,7 @@ use flotilla_failover::policy::{
 use flotilla_failover::progress::PD_STORE_MS;
 use flotilla_failover::record::{NAMESPACES_MAX, Records};
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
+use flotilla_failover::timing::ALONE_AFTER_MS;
 use flotilla_failover::voter::{Names, Takeover, Voter};
 use flotilla_topology::api::{Facts, FailoverPolicy, HOME_PROBLEM_PREFIX, Home};
 use flotilla_topology::database::join_names;
@@ -114,6 +115,7 @@ impl State {
             if let Some(policy) = facts.failover.get_mut(&status.namespace) {
                 (policy.automatic, policy.max_loss_ms) = (true, status.max_loss_ms);
                 (policy.waits, policy.strict) = (status.wait_regions == 1, status.strict);
+                policy.alone_after_ms = status.alone_after_ms;
                 policy.set.clone_from(&status.set);
             }
             let is_leased = status.leased && status.home == self.settings.name;
@@ -202,8 +204,8 @@ impl State {
         let mut next = match known {
             None if !change.automatic => return Ok(None),
             Some(known) if !change.automatic => {
-                let guard =
-                    Guard { automatic: false, waits: false, strict: false, ..known.guard.clone() };
+                let voters = known.guard.voters.clone();
+                let guard = Guard { version: before, voters, ..Guard::default() };
                 let forced = home.filter(|_| change.forced).or(known.forced);
                 Policy { guard, forced, set: None, ..known.clone() }
             }
@@ -230,6 +232,9 @@ impl State {
                 MAX_LOSS_MIN_MS / 1000
             );
         }
+        if change.alone_after_ms.is_some_and(|ms| ms < ALONE_AFTER_MS) {
+            refuse!("--alone-after must be at least {} s", ALONE_AFTER_MS / 1000);
+        }
         let voters = self.available_voters()?;
         // A dry run precedes the assignment.
         let first =
@@ -240,23 +245,31 @@ impl State {
             Some(policy) => (policy.since, policy.first_home),
             None => (next_version(version, self.settings.cluster), home),
         };
-        let was_strict = known.filter(|policy| policy.guard.strict);
-        let strict = change.waits && change.strict.unwrap_or(was_strict.is_some());
+        let was = known.map(|policy| policy.guard.clone()).unwrap_or_default();
+        let (strict, alone_after_ms) = change.strictness((was.strict, was.alone_after_ms));
         // A voter of an earlier release would pass the policy on without its strictness or set.
-        let is_new = |id: &&ClusterId| was_strict.is_none_or(|it| !it.guard.voters.contains(id));
-        let is_old = |id: &&ClusterId| self.level_of_voter(**id) < Some(FormatLevel::FOUR);
-        if let Some(id) = voters.iter().filter(is_new).find(is_old).filter(|_| strict) {
+        let (flag, level, was_set) = match strict {
+            true => ("--strict", FormatLevel::FOUR, was.may_refuse()),
+            false => ("--alone-after", FormatLevel::FIVE, was.alone_after_ms.is_some()),
+        };
+        let is_below = |id: &ClusterId, level: FormatLevel| self.level_of_voter(*id) < Some(level);
+        let is_new = |id: &ClusterId| !(was_set && was.voters.contains(id));
+        let too_old = voters.iter().find(|id| is_new(id) && is_below(id, level));
+        if let Some(id) = too_old.filter(|_| strict || alone_after_ms.is_some()) {
             refuse!(
-                "--strict needs format level 4 at every voter: upgrade `{}`, or start it if it is down",
+                "{flag} needs format level {level} at every voter: upgrade `{}`, or start it if it \
+                 is down",
                 self.voter_names().names[id]
             );
         }
         if change.set.as_ref().is_some_and(|name| name.len() > SET_BYTES_MAX) {
             refuse!("a range of databases may have {SET_BYTES_MAX} characters");
         }
-        let set = change.set.clone().filter(|_| !voters.iter().any(|id| is_old(&id)));
+        let has_old_voter = voters.iter().any(|id| is_below(id, FormatLevel::FOUR));
+        let set = change.set.clone().filter(|_| !has_old_voter);
         let set = set.or_else(|| known?.set.clone());
-        let guard = Guard { version, automatic: true, waits: change.waits, strict, voters };
+        let waits = change.waits;
+        let guard = Guard { version, automatic: true, waits, strict, alone_after_ms, voters };
         Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None, set })
     }
 
@@ -382,7 +395,12 @@ fn problems(status: &NamespaceStatus) -> Vec<String> {
     } else if !absent.is_empty() {
         lines.push(format!("lacks the vote of `{absent}`"));
     }
-    if status.refusing {
+    if let Some(ms) = status.alone_after_ms.filter(|_| status.refusing) {
+        lines.push(format!(
+            "refuses writes until another cluster confirms them, or it goes on alone after {} s",
+            ms.div_ceil(1000)
+        ));
+    } else if status.refusing {
         lines.push("is strict, and refuses writes until another cluster confirms them".to_owned());
     } else if status.alone {
         lines.push("acknowledges writes without waiting for another cluster".to_owned());

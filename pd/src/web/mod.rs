@@ -130,6 +130,7 @@ impl Web {
         let mut status = response.into_status().ok_or(no_leader)?;
         self.recorder.versions.add_to(&mut status);
         self.recorder.versions.add_checkpoints(&mut status.cluster, &mut status.facts);
+        self.recorder.versions.add_caps(&mut status.cluster, &mut status.facts);
         Ok(status)
     }
 

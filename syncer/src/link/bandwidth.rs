@@ -21,6 +21,8 @@ use tokio::time::{Instant, sleep_until};
 const BURST: Duration = Duration::from_millis(50);
 /// A turn is worth a millisecond of the bandwidth, within these limits.
 const TURN_BYTES: (u64, u64) = (1 << 10, 64 << 10);
+/// A cap counts as reached for this long after a stream has waited for it.
+const REACHED_FOR: Duration = Duration::from_secs(3);
 
 /// The cap of one peer, shared by all streams to it.
 pub struct Limiter {
@@ -34,6 +36,8 @@ struct Schedule {
     due: Instant,
     /// The time during which at least one stream waits, up to `due`.
     throttled: Duration,
+    /// Until when the cap counts as reached.
+    reached_until: Instant,
 }
 
 impl Limiter {
@@ -42,8 +46,14 @@ impl Limiter {
         let peer = peer.to_owned();
         let throttled_ms =
             metrics::counter!("flotilla_link_throttled_milliseconds_total", "peer" => peer);
-        let schedule = Mutex::new(Schedule { due: Instant::now(), throttled: Duration::ZERO });
+        let due = Instant::now();
+        let schedule = Mutex::new(Schedule { due, throttled: Duration::ZERO, reached_until: due });
         Arc::new(Limiter { bytes_per_second, schedule, throttled_ms })
+    }
+
+    /// The cap in bytes per second, if a stream has lately waited for it.
+    pub fn reached_cap(&self) -> Option<u64> {
+        (Instant::now() < self.schedule.lock().reached_until).then_some(self.bytes_per_second)
     }
 
     /// Reserves the next turn. Returns when it is due, unless that is now.
@@ -55,7 +65,11 @@ impl Limiter {
         schedule.due = due;
         schedule.throttled += due.saturating_duration_since(before.max(now));
         self.throttled_ms.absolute(schedule.throttled.as_millis() as u64);
-        (due > now).then_some(due)
+        if due <= now {
+            return None;
+        }
+        schedule.reached_until = due + REACHED_FOR;
+        Some(due)
     }
 }
 

@@ -305,6 +305,11 @@ impl Shared {
         Some(limiters.entry(peer.to_owned()).or_insert_with(|| Limiter::new(peer, cap)).clone())
     }
 
+    fn reached_caps(&self) -> BTreeMap<String, u64> {
+        let limiters = self.limiters.lock();
+        limiters.iter().filter_map(|(peer, it)| Some((peer.clone(), it.reached_cap()?))).collect()
+    }
+
     fn update_peers(self: &Arc<Self>, map: &ClusterMap) {
         self.peers.update(map, |peer| {
             let (shared, fallback) = (Arc::downgrade(self), self.hello());
@@ -370,6 +375,7 @@ impl Shared {
             let links = beat.is_multiple_of(BEATS_PER_LINK_REPORT).then(|| self.links());
             let views = if links.is_some() { self.views() } else { Vec::new() };
             let name = self.info.name.clone();
+            self.pd.report_reached_caps(self.reached_caps());
             match self.pd.call(PdRequest::SyncerHeartbeat { name, links, views }).await {
                 Ok(_) => beat = beat.wrapping_add(1),
                 Err(PdError::Refused(reason)) => {

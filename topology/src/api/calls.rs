@@ -10,6 +10,7 @@ use super::{
 use crate::ids::{ClusterId, Epoch, GroupId, ReplicaId};
 use crate::policy::{FormatLevel, NamespaceOptions, PublishScope};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A request on the wire: the successor of [`PdCall`]. Earlier releases ignore the other fields.
@@ -34,6 +35,9 @@ pub struct Call<R = PdRequest> {
     /// Needs format level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<super::MaxSize>,
+    /// The calling syncer's part of [`Facts::reached_caps`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reached_caps: BTreeMap<String, u64>,
     /// What every release sends.
     #[serde(flatten)]
     pub base: PdCall<R>,
@@ -52,6 +56,7 @@ impl<R> Call<R> {
             checkpoints: Vec::new(),
             load: None,
             max_size: None,
+            reached_caps: BTreeMap::new(),
             base,
         }
     }

@@ -50,6 +50,9 @@ pub struct Facts {
     pub unconfirmed: Vec<String>,
     /// The namespaces whose home has stopped waiting for another region.
     pub alone: Vec<String>,
+    /// By the name of the peer, the bandwidth cap that a syncer is waiting for, in bytes a second.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub reached_caps: BTreeMap<String, u64>,
     /// The voters that do not vote, if the others are no majority for some automatic namespace.
     pub absent_voters: Vec<String>,
     /// Groups whose leader commits nothing.
@@ -84,6 +87,9 @@ pub struct FailoverPolicy {
     pub waits: bool,
     /// Whether `--strict` is set.
     pub strict: bool,
+    /// The value of `--alone-after`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alone_after_ms: Option<u64>,
     /// The databases that fail over together, as the operator named them.
     pub set: Option<String>,
 }
@@ -96,7 +102,11 @@ impl FailoverPolicy {
             self.set.as_deref().unwrap_or(namespace),
             self.max_loss_ms,
             u8::from(self.waits),
-            if self.strict { " --strict" } else { "" }
+            match self.alone_after_ms {
+                Some(ms) => format!(" --alone-after {ms}ms"),
+                None if self.strict => " --strict".to_owned(),
+                None => String::new(),
+            }
         )
     }
 }

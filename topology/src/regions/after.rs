@@ -236,8 +236,12 @@ impl Case<'_> {
             let stops = self.home_gets(home, Defect::Unconfirmed, "");
             return Some(Finding { is_unavoidable: left.is_empty(), ..stops });
         }
+        let wait = match policy.alone_after_ms {
+            Some(ms) => format!("stop for up to {} s", ms.div_ceil(1000)),
+            None => "pause".to_owned(),
+        };
         let tail = format!(
-            " would pause until the home `{}` goes on alone; they then have one copy, and no standby can take over",
+            " would {wait} until the home `{}` goes on alone; they then have one copy, and no standby can take over",
             self.regions.name(home)
         );
         Some(finding(Answer::Warn, "writes to", tail))

@@ -28,7 +28,9 @@ impl World {
         self.advance(1_000)?;
         let waits = self.net.rng.random_bool(0.6);
         let course = self.pick(16);
-        self.strict = (2..=9).contains(&course) && self.pick(4) == 0;
+        let may_refuse = (2..=9).contains(&course);
+        self.strict = may_refuse && self.pick(4) == 0;
+        self.alone_after_ms = self.alone_after_ms.filter(|_| may_refuse && !self.strict);
         self.set_policy(true, waits);
         match course {
             0 => self.lose_one_process()?,
@@ -243,6 +245,7 @@ impl World {
             automatic,
             waits,
             strict: waits && self.strict,
+            alone_after_ms: self.alone_after_ms.filter(|_| waits),
             voters: (0..self.voters.len()).map(id).collect(),
         };
         self.note(format!("the operator gives {} {guard:?}", id(at)));

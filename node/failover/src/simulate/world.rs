@@ -56,6 +56,8 @@ pub(super) struct World {
     pub max_loss_ms: u64,
     /// The operator's policies that wait for a peer are strict.
     pub strict: bool,
+    /// Their `--alone-after`.
+    pub alone_after_ms: Option<u64>,
     /// Lease requests carry the groups' histories, unlike those of release 0.3.0.
     pub reports_progress: bool,
     /// When the last cluster rejoined. It refuses what its earlier incarnation sent.
@@ -78,6 +80,7 @@ impl World {
             version: 0,
             max_loss_ms: MAX_LOSS_MIN_MS,
             strict: false,
+            alone_after_ms: seed.is_multiple_of(7).then_some(4_000),
             reports_progress: true,
             rejoined_ms: 0,
             numbers: vec![0; groups],
@@ -427,6 +430,8 @@ fn lead(
             has_peer,
             recorded,
             strict: group.guard.strict,
+            alone_after_ms: group.guard.alone_after_ms,
+            home_is_alone: holder.is_alone(&group.guard, home),
         },
         clock,
     );

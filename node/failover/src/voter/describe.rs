@@ -87,6 +87,7 @@ impl Voter {
             max_loss_ms: record.policy.max_loss_ms,
             wait_regions: u8::from(guard.waits),
             strict: guard.strict,
+            alone_after_ms: guard.alone_after_ms,
             refusing: watch.clusters.get(&home).is_some_and(|it| it.refuses(now_ms)),
             set: record.policy.set.clone(),
             home: names.of(home),

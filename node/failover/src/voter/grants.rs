@@ -100,7 +100,10 @@ impl Voter {
                 Continuity::Lost(known) => Some((group, known)),
                 Continuity::Outdated | Continuity::Kept => None,
             });
-            let grant = Grant { policy: record.policy.clone(), granted, lost: lost.collect() };
+            let policy = record.policy.clone();
+            let alone = policy.guard.alone_after_ms.is_some()
+                && record.served.as_ref().is_some_and(|it| !it.alone.is_empty());
+            let grant = Grant { policy, granted, lost: lost.collect(), alone };
             grants.insert(namespace.clone(), grant);
         }
         grants

@@ -16,6 +16,7 @@ fn record() -> Record {
         automatic: true,
         waits: true,
         strict: false,
+        alone_after_ms: None,
         voters: [1, 2, 3].map(ClusterId).into(),
     };
     let policy = Policy {
@@ -197,5 +198,19 @@ fn the_lease_of_an_impaired_home_is_withheld_only_while_a_takeover_is_near() {
             !voter.claim(EAST, &claims, second * 1000)[NAME].granted
         }));
         assert_eq!(refused, Vec::from_iter((5..10).filter(|_| has_standby)));
+    }
+}
+
+#[test]
+fn a_new_leader_learns_of_the_mark_only_under_alone_after() {
+    for alone_after_ms in [None, Some(30_000)] {
+        let mut record = record();
+        record.policy.guard.alone_after_ms = alone_after_ms;
+        let stored = ([(NAME.to_owned(), record)].into(), Positions::default());
+        let mut voter = Voter::new(ClusterId(3), 7, stored, 0);
+        let told = [None, Some((true, 1)), None, Some((false, 2))].map(|mark| {
+            voter.claim(EAST, &[(NAME.to_owned(), request(EAST, mark))].into(), 100)[NAME].alone
+        });
+        assert_eq!(told, [false, alone_after_ms.is_some(), alone_after_ms.is_some(), false]);
     }
 }

@@ -27,6 +27,7 @@ pub(super) fn targets() -> Vec<Target> {
         automatic: true,
         waits: true,
         strict: true,
+        alone_after_ms: None,
         voters,
     };
     let local = LocalRow {
@@ -36,7 +37,9 @@ pub(super) fn targets() -> Vec<Target> {
         undone: vec![Gap { after: Hlc(4), before: Hlc(9) }],
         ..LocalRow::default()
     };
-    let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local];
+    let mut timed = local.clone();
+    (timed.guard.strict, timed.guard.alone_after_ms) = (false, Some(30_000));
+    let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local, timed];
     let dependency = Dependency(sample::mark());
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
     let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)), is_shared: true };

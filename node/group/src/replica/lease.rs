@@ -12,16 +12,20 @@ use crate::sync::home::guard::Guarded;
 use flotilla_failover::clock::boot_ms;
 use flotilla_failover::confirmation::Released;
 use flotilla_failover::lease::Lease;
+use flotilla_failover::pacing::LogPoint;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::Home;
 use flotilla_topology::stamp::Hlc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
+use tokio::time::{Instant, timeout_at};
 
 /// The longest that a reply is held. It covers giving up on a peer, and leaves time for the reply
 /// to reach a node that forwarded the write.
 const HOLD_MAX: Duration = Duration::from_secs(6);
+/// Pacing delays no reply beyond this age. It is then sent, however far behind the link is.
+const PACED_MAX: Duration = Duration::from_secs(3);
 
 /// What a group's replies wait for.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,6 +40,8 @@ pub struct Permission {
     pub alone: Option<Home>,
     /// No peer confirms the writes of a strict group.
     pub refuses: bool,
+    /// While writers are paced: the [`LogPoint::bytes`] after which replies are delayed.
+    pub paced_after: Option<u64>,
     /// A timestamp that a peer must confirm like a write, because a change of definitions waits.
     pub probed: Option<Hlc>,
     /// Rises whenever definitions may have been acknowledged that no peer has.
@@ -63,11 +69,16 @@ impl Permission {
 
     fn state(&self, Guarded { guard, terms }: &Guarded) -> LeaseState {
         match self.lease.permits(guard, terms, boot_ms()) {
-            true if guard.strict && self.refuses => LeaseState::Unconfirmed,
+            true if guard.may_refuse() && self.refuses => LeaseState::Unconfirmed,
             true => LeaseState::Held,
             false if self.is_lost => LeaseState::Lost,
             false => LeaseState::Awaited,
         }
+    }
+
+    fn delays(&self, end: LogPoint) -> bool {
+        self.paced_after.is_some_and(|bytes| end.bytes > bytes)
+            && self.delivered < Some(end.written)
     }
 
     /// Whether a write may be acknowledged; `None` while that is undecided.
@@ -80,6 +91,13 @@ impl Permission {
             LeaseState::Awaited => None,
             LeaseState::Lost => Some(false),
         }
+    }
+}
+
+impl AppliedState {
+    /// The end of the applied log.
+    pub fn log_point(&self) -> LogPoint {
+        LogPoint { written: self.own.hlc, bytes: self.bytes }
     }
 }
 
@@ -124,9 +142,9 @@ impl LeaseSlot {
             tokio::spawn(async move {
                 // If the evaluator has dropped the work, so is its answer.
                 let Ok(mut outcomes) = outcomes.await else { return };
-                let written = applied.borrow().own.hlc;
+                let end = applied.borrow().log_point();
                 send_ahead(provisional.filter(|_| guarded.guard.waits), &mut outcomes);
-                let _ = answer.send(release(outcomes, permission, &guarded, written).await);
+                let _ = answer.send(release(outcomes, permission, &guarded, end).await);
             });
         }
     }
@@ -137,18 +155,86 @@ async fn release(
     mut outcomes: Vec<Outcome>,
     mut permission: watch::Receiver<Permission>,
     guarded: &Guarded,
-    written: Hlc,
+    end: LogPoint,
 ) -> Vec<Outcome> {
     let is_done = |outcome: &Outcome| matches!(outcome, Outcome::Done(_));
     let mut allowed = (!outcomes.iter().any(is_done)).then_some(true);
+    let (began, may_pace) = (Instant::now(), allowed.is_none());
+    let mut is_delayed = false;
     let decided = permission.wait_for(|now| {
-        allowed = allowed.or_else(|| now.decide(guarded, written));
+        allowed = allowed.or_else(|| now.decide(guarded, end.written));
+        is_delayed = may_pace && now.delays(end);
         allowed.is_some()
     });
-    let _ = tokio::time::timeout(HOLD_MAX, decided).await;
+    let _ = timeout_at(began + HOLD_MAX, decided).await;
+    if is_delayed && allowed == Some(true) {
+        allowed = Some(pace(&mut permission, guarded, end, began).await);
+    }
     if allowed != Some(true) {
         metrics::counter!("flotilla_home_unconfirmed_replies_total").increment(1);
         outcomes.iter_mut().filter(|it| is_done(it)).for_each(|it| *it = Outcome::Unknown);
     }
     outcomes
+}
+
+/// Delays a reply that was released alone, and returns whether the lease still allows it. The
+/// voters keep their mark until a peer has the write, so it needs no second release.
+async fn pace(
+    permission: &mut watch::Receiver<Permission>,
+    guarded: &Guarded,
+    end: LogPoint,
+    began: Instant,
+) -> bool {
+    let _ = timeout_at(began + PACED_MAX, permission.wait_for(|now| !now.delays(end))).await;
+    let mut state = LeaseState::Awaited;
+    let known = permission.wait_for(|now| {
+        state = now.state(guarded);
+        state != LeaseState::Awaited
+    });
+    let _ = timeout_at(began + HOLD_MAX, known).await;
+    matches!(state, LeaseState::Held | LeaseState::Unconfirmed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_failover::messages::Terms;
+    use flotilla_failover::policy::{Clusters, Guard};
+    use flotilla_topology::ids::ClusterId;
+    use futures::FutureExt;
+
+    const HOME: Home = Home { epoch: 1, cluster: ClusterId(1) };
+    const END: LogPoint = LogPoint { written: Hlc(5), bytes: 100 };
+
+    /// A group that paces its writers. It has no lease, and needs none unless it is `automatic`.
+    fn paced(automatic: bool) -> (LeaseSlot, Guarded) {
+        let slot = LeaseSlot::default();
+        slot.update(|it| (it.alone, it.paced_after, it.is_lost) = (Some(HOME), Some(99), true));
+        let guard = Guard { automatic, waits: true, ..Guard::default() };
+        (slot, Guarded { guard, terms: Terms { home: HOME, without: Clusters::new() } })
+    }
+
+    #[tokio::test]
+    async fn a_paced_reply_is_sent_on_credit_on_confirmation_or_when_its_leader_steps_down() {
+        let changes: [fn(&mut Permission); 3] = [
+            |it| it.paced_after = Some(END.bytes),
+            |it| it.delivered = Some(END.written),
+            |it| (it.alone, it.paced_after) = (None, None),
+        ];
+        for change in changes {
+            let ((slot, guarded), done) = (paced(false), vec![Outcome::Done(Reply::Ok)]);
+            let mut reply = Box::pin(release(done.clone(), slot.0.subscribe(), &guarded, END));
+            assert_eq!(reply.as_mut().now_or_never(), None);
+            slot.update(change);
+            assert_eq!(reply.now_or_never(), Some(done));
+        }
+    }
+
+    #[tokio::test]
+    async fn at_its_limit_a_paced_reply_is_sent_unless_the_lease_is_lost() {
+        for needs_lease in [false, true] {
+            let ((slot, guarded), began) = (paced(needs_lease), Instant::now() - PACED_MAX);
+            assert_eq!(pace(&mut slot.0.subscribe(), &guarded, END, began).await, !needs_lease);
+        }
+    }
 }

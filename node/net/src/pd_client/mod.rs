@@ -20,6 +20,7 @@ use flotilla_topology::api::{
 };
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};

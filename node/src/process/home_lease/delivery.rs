@@ -5,6 +5,7 @@ use crate::router::RoutingTable;
 use flotilla_failover::confirmation::{Confirmation, Observed};
 use flotilla_failover::lease::Holder;
 use flotilla_failover::messages::AloneFlag;
+use flotilla_failover::pacing::Pacer;
 use flotilla_failover::record::FlagOrder;
 use flotilla_group::messages::marks::{DeliveryRequest, POLL_MAX, Peers};
 use flotilla_group::messages::sync::Answer;
@@ -39,6 +40,8 @@ pub(super) struct Delivery {
     /// The assignment and the term, and the state for them. `None` since `ended_ms`.
     leader: Option<((Home, u64), Confirmation)>,
     ended_ms: u64,
+    /// Set while the group is alone under `--alone-after`, and has a peer.
+    pacer: Option<Pacer>,
     /// The peers whose confirmation does not count.
     ignored: watch::Sender<Peers>,
     /// The group has the namespace's definitions, and the peers may lack acknowledged ones.
@@ -69,7 +72,9 @@ impl Delivery {
             let Some(delivery) = slot else { return };
             if delivery.leader.take().is_some() {
                 delivery.ended_ms = now_ms;
-                group.lease.update(|it| (it.alone, it.refuses) = (None, false));
+                group
+                    .lease
+                    .update(|it| (it.alone, it.refuses, it.paced_after) = (None, false, None));
             }
             slot.take_if(|delivery| now_ms >= delivery.ended_ms + LINGER_MS);
             return;
@@ -103,10 +108,16 @@ impl Delivery {
             });
             let recorded =
                 state.mark().is_some_and(|it| holder.has_recorded(guard, terms.home, id, it));
-            state.step(
-                Observed { written, delivered, has_peer, recorded, strict: guard.strict },
-                now_ms,
-            );
+            let seen = Observed {
+                written,
+                delivered,
+                has_peer,
+                recorded,
+                strict: guard.strict,
+                alone_after_ms: guard.alone_after_ms,
+                home_is_alone: holder.is_alone(guard, terms.home),
+            };
+            state.step(seen, now_ms);
             match (std::mem::replace(&mut permission.refuses, state.refuses()), state.refuses()) {
                 (false, true) => tracing::warn!(group = %id, "refusing writes: no peer confirms"),
                 (true, false) => tracing::info!(group = %id, "accepting writes again"),
@@ -118,7 +129,26 @@ impl Delivery {
                 _ => {}
             }
             permission.alone = state.is_alone().then_some(terms.home);
+            let alone_after_ms = guard.alone_after_ms.filter(|_| state.is_alone() && has_peer);
+            permission.paced_after = delivery.pace(group, delivered, alone_after_ms, now_ms);
         });
+    }
+
+    /// Advances the pacer, or ends it if there is no `alone_after_ms`.
+    fn pace(
+        &mut self,
+        group: &Group,
+        delivered: Option<Hlc>,
+        alone_after_ms: Option<u64>,
+        now_ms: u64,
+    ) -> Option<u64> {
+        let Some(alone_after_ms) = alone_after_ms else {
+            self.pacer = None;
+            return None;
+        };
+        let (end, delivered) = (group.applied().log_point(), delivered.unwrap_or(Hlc::ZERO));
+        let pacer = self.pacer.get_or_insert_with(|| Pacer::new(end, delivered));
+        pacer.step(end, delivered, alone_after_ms, now_ms)
     }
 
     fn start(routes: &Arc<RoutingTable>, group: &Arc<Group>, ignored: &Peers) -> Delivery {
@@ -130,6 +160,7 @@ impl Delivery {
         Delivery {
             leader: None,
             ended_ms: 0,
+            pacer: None,
             ignored,
             has_unconfirmed_definitions: false,
             _task: AbortOnDropHandle::new(task),

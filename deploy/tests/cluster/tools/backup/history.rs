@@ -57,11 +57,12 @@ fn rebuild_and_take_over(keeps_witness: bool) {
     }
     demo.does(&words("status --wait --timeout 60s"));
     demo.automate(&words("--wait-regions 1 --max-loss 25s"));
-    demo.moves_home(&words("namespace home jobs east --auto --wait-regions 1"));
+    demo.moves_home(&words("namespace home jobs east --auto --wait-regions 1 --alone-after 3s"));
     demo.moves_home(&words("namespace home 1-2 east --auto --wait-regions 1 --strict"));
     let expected = policies(&demo);
     assert!(expected["1"]["strict"] == true && expected["2"]["set"] == "1-2", "{expected}");
     assert_eq!(expected["default"]["max_loss_ms"], 25_000);
+    assert_eq!(expected["jobs"]["alone_after_ms"], 3_000);
     let names = ["0", "jobs", "1"];
     names.iter().for_each(|name| set_keys(&mut select(demo.redis("east", 0), name), 0..50));
     let mut archiver = follow(&shell.archive, &["--state", &demo.state, "--cluster", "east"]);

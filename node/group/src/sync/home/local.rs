@@ -14,6 +14,8 @@ use std::io;
 const VERSION: u8 = 1;
 /// Of a row that ends with `closed_at`.
 const VERSION_CLOSED: u8 = 2;
+/// The way to wait of a guard with `--alone-after`, whose value follows. Needs format level 5.
+const WAITS_FOR_A_TIME: u8 = 3;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
@@ -43,20 +45,28 @@ pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
     out.put_varint(guard.version);
     out.put_bool(guard.automatic);
     // Before format level 4 this is a flag, so an earlier release refuses a strict guard.
-    out.put_u8(u8::from(guard.waits) + u8::from(guard.waits && guard.strict));
+    match guard.alone_after_ms {
+        None => out.put_u8(u8::from(guard.waits) + u8::from(guard.waits && guard.strict)),
+        Some(ms) => {
+            out.put_u8(WAITS_FOR_A_TIME);
+            out.put_varint(ms);
+        }
+    }
     out.put_varint(guard.voters.len() as u64);
     guard.voters.iter().for_each(|voter| out.put_cluster(*voter));
 }
 
 pub(super) fn take_guard(from: &mut Decoder<'_>) -> Result<Guard, DecodeError> {
     let (version, automatic) = (from.varint()?, from.bool()?);
-    let unknown = from.error("a way to wait for peers (0 to 2)");
-    let (waits, strict) = match from.u8()? {
-        way @ 0..=2 => (way > 0, way == 2),
+    let unknown = from.error("a way to wait for peers (0 to 3)");
+    let (waits, strict, alone_after_ms) = match from.u8()? {
+        way @ 0..=2 => (way > 0, way == 2, None),
+        WAITS_FOR_A_TIME => (true, false, Some(from.varint()?)),
         _ => return Err(unknown),
     };
     let voters = (0..from.count(CLUSTERS_MAX + 1, 1)?).map(|_| from.cluster());
-    Ok(Guard { version, automatic, waits, strict, voters: voters.collect::<Result<_, _>>()? })
+    let voters = voters.collect::<Result<_, _>>()?;
+    Ok(Guard { version, automatic, waits, strict, alone_after_ms, voters })
 }
 
 impl LocalRow {
@@ -137,6 +147,7 @@ mod tests {
                 automatic: true,
                 waits: false,
                 strict: false,
+                alone_after_ms: None,
                 voters: [ClusterId(4)].into(),
             },
         };
@@ -145,6 +156,11 @@ mod tests {
         assert_eq!(unseal(&bytes).unwrap(), fields);
         assert_eq!(LocalRow::decode(&bytes).unwrap(), row);
         assert!((0..bytes.len()).all(|end| LocalRow::decode(&bytes[..end]).is_err()));
+
+        let mut timed = row.clone();
+        (timed.guard.waits, timed.guard.alone_after_ms) = (true, Some(2_000));
+        assert!(unseal(&timed.encode()).unwrap().ends_with(&[7, 1, 3, 0xd0, 0x0f, 1, 4]));
+        assert_eq!(LocalRow::decode(&timed.encode()).unwrap(), timed);
 
         let strict = LocalRow { guard: Guard { waits: true, strict: true, ..row.guard }, ..row };
         assert!(unseal(&strict.encode()).unwrap().ends_with(&[7, 1, 2, 1, 4]));
