@@ -30,6 +30,7 @@ mod save;
 mod staged;
 #[cfg(test)]
 mod tests;
+mod unnamed;
 
 pub use acknowledged::Acknowledged;
 pub use apply::Options;

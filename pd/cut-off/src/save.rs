@@ -6,11 +6,12 @@ use super::compare::Comparison;
 use super::continuity::Continuity;
 use super::key::{element_stamps, head_stamps};
 use super::nodes::{GroupSnapshot, Nodes};
-use super::record;
+use super::{record, unnamed};
 use crate::Progress;
 use anyhow::Context;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
+use flotilla_group::sync::full::changes::Basis;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::rollback_detection::Gap;
 use flotilla_model::Effect;
@@ -57,13 +58,22 @@ pub struct Diverged<'a> {
     pub lossless: Option<&'a LosslessTakeover>,
 }
 
+/// What a group of the survivor has.
+struct Received<'a> {
+    group: &'a GroupInfo,
+    meta: SyncSnapshotMeta,
+    cold_starts: Vec<Gap>,
+    basis: Option<Basis>,
+}
+
 impl Diverged<'_> {
-    /// The survivor's groups, each with its watermarks and its cold starts.
-    async fn received(&self) -> anyhow::Result<Vec<(&GroupInfo, SyncSnapshotMeta, Vec<Gap>)>> {
+    async fn received(&self) -> anyhow::Result<Vec<Received<'_>>> {
         let mut all = Vec::new();
         for group in self.survivor.groups(self.namespace) {
             let rows = self.survivor.snapshot(group, LogId::default(), None).await?;
-            all.push((group, rows.release().await, self.survivor.gaps(group).await?));
+            let (basis, meta) = (rows.basis().await, rows.release().await);
+            let cold_starts = self.survivor.gaps(group).await?;
+            all.push(Received { group, meta, cold_starts, basis: basis? });
         }
         Ok(all)
     }
@@ -87,21 +97,22 @@ pub async fn save(
         for group in returning.groups(namespace) {
             let our_gaps = if lossless.is_some() { returning.gaps(group).await? } else { vec![] };
             let rows = returning.snapshot(group, LogId::default(), Some(home)).await?;
-            let shared = watermarks.iter().filter(|(it, ..)| it.slots.intersects(&group.slots));
-            let bounds = shared.clone().map(|(_, meta, gaps)| {
+            let shared = watermarks.iter().filter(|it| it.group.slots.intersects(&group.slots));
+            let bases: Option<Vec<_>> = shared.clone().map(|it| it.basis.clone()).collect();
+            let bounds = shared.clone().map(|it| {
                 unacknowledged_until(
                     (&rows.meta, &our_gaps[..]),
-                    (meta, &gaps[..]),
+                    (&it.meta, &it.cold_starts[..]),
                     lossless?.started,
                 )
             });
             let unacknowledged = bounds.min().flatten();
             let watermarks = shared
-                .map(|(it, meta, gaps)| (*it, without_lost(meta, gaps, &rows.meta)))
+                .map(|it| (it.group, without_lost(&it.meta, &it.cold_starts, &rows.meta)))
                 .collect();
             let source =
                 Source { namespace, rows, failed_over, survivor, watermarks, unacknowledged };
-            let saved = source.save(&mut file, progress).await;
+            let saved = source.save(&bases.unwrap_or_default(), &mut file, progress).await;
             source.rows.release().await;
             saved?;
         }
@@ -165,8 +176,8 @@ impl Source<'_> {
         }
     }
 
-    async fn save(&self, file: &mut NewFile, progress: &Progress) -> anyhow::Result<()> {
-        let (mut scan, mut keys, mut last) = (self.rows.scan(), Vec::new(), None);
+    async fn save(&self, theirs: &[Basis], file: &mut NewFile, progress: &Progress) -> anyhow::Result<()> {
+        let (mut scan, mut keys, mut last) = (self.rows.scan_beyond(theirs).await?, Vec::new(), None);
         while let Some(rows) = scan.next_rows().await? {
             for row in rows.iter().filter(|row| self.is_cut_off(row)) {
                 // A copy, because the row's key would keep the whole response in memory.
@@ -220,10 +231,11 @@ impl Source<'_> {
     }
 }
 
-/// A file under a temporary name of its own, which is removed unless it is finished.
+/// A file that is removed unless it is finished.
 pub(super) struct NewFile {
     out: BufWriter<File>,
-    partial: PathBuf,
+    /// Its temporary name, on a file system that has no unnamed files.
+    partial: Option<PathBuf>,
     path: PathBuf,
     records: u64,
     unacknowledged: u64,
@@ -237,7 +249,10 @@ impl NewFile {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let partial = with_suffix(path, &format!(".{:016x}.partial", rand::random::<u64>()));
-        let out = BufWriter::new(create_new(&partial)?);
+        let (out, partial) = match unnamed::create(directory_of(&partial)) {
+            Some(file) => (BufWriter::new(file), None),
+            None => (BufWriter::new(create_new(&partial)?), Some(partial)),
+        };
         Ok(NewFile {
             out,
             partial,
@@ -267,9 +282,7 @@ impl NewFile {
         self.out.get_ref().sync_all()?;
         let numbered = (1..NAMES_MAX).map(|number| with_suffix(&self.path, &format!(".{number}")));
         for name in std::iter::once(self.path.clone()).chain(numbered) {
-            // On a file system without hard links, an empty file reserves the name.
-            let rename = |_| create_new(&name).and_then(|_| std::fs::rename(&self.partial, &name));
-            match std::fs::hard_link(&self.partial, &name).or_else(rename) {
+            match self.link(&name) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 result => result?,
             }
@@ -280,11 +293,20 @@ impl NewFile {
         }
         Err(io::ErrorKind::AlreadyExists.into())
     }
+
+    fn link(&self, name: &Path) -> io::Result<()> {
+        let Some(partial) = &self.partial else { return unnamed::link(self.out.get_ref(), name) };
+        // On a file system without hard links, an empty file reserves the name.
+        let rename = |_| create_new(name).and_then(|_| std::fs::rename(partial, name));
+        std::fs::hard_link(partial, name).or_else(rename)
+    }
 }
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        let _ = std::fs::remove_file(&self.partial);
+        if let Some(partial) = &self.partial {
+            let _ = std::fs::remove_file(partial);
+        }
     }
 }
 
@@ -298,7 +320,10 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 pub(super) fn sync_directory_of(path: &Path) -> io::Result<()> {
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    File::open(dir.unwrap_or(Path::new(".")))?.sync_all()
+    File::open(directory_of(path))?.sync_all()
 }

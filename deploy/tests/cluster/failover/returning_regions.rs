@@ -64,7 +64,7 @@ fn a_return_to_two_survivors_continues_after_its_pd_is_killed_at_each_step() {
     let demo = Demo::start(&["--datacenters", "east,west,north", "--nodes", "1"]);
     let home = lose_east(&demo, &["west", "north"]);
     demo.ctl(&["restart", "east"]);
-    for step in ["stops accepting writes", "saved 1 records", "goes from incarnation"] {
+    for step in ["stops accepting writes", "saved 1 record to", "goes from incarnation"] {
         let is_logged = || demo.log("east-pd").contains(step);
         eventually(step, || is_logged().then_some(()).ok_or_else(|| demo.log("east-pd")));
         demo.ctl(&["kill", "east-pd"]);

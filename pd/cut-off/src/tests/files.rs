@@ -128,6 +128,15 @@ fn an_existing_file_is_never_replaced() {
 }
 
 #[test]
+fn an_unfinished_file_has_no_name_that_a_kill_could_leave_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = NewFile::create(&dir.path().join("cut.jsonl")).unwrap();
+    file.write(&json!(1)).unwrap();
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
+    assert_eq!(fs::read_to_string(file.finish().unwrap().file).unwrap(), "1\n");
+}
+
+#[test]
 fn a_file_that_exceeds_its_limit_fails_and_is_removed() {
     let dir = tempfile::tempdir().unwrap();
     let mut file = NewFile::create(&dir.path().join("cut.jsonl")).unwrap();
