@@ -32,6 +32,7 @@ pub mod outlook;
 pub mod pds;
 mod period;
 pub mod questions;
+pub mod recover;
 pub mod restore;
 pub mod safe_time;
 pub mod state;

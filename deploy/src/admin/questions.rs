@@ -30,7 +30,7 @@ mod tests {
         ("failover", &[FAILOVER]),
         ("switchover, namespace home", &[SWITCHOVER]),
         ("failback", &[REWIND, SWITCHOVER]),
-        ("link rejoin", &[REWIND]),
+        ("link rejoin, recover", &[REWIND]),
     ];
 
     /// The subcommands that ask nothing, and why they need not.

@@ -11,7 +11,10 @@ use std::process::ExitCode;
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Serving", &["node", "pd", "syncer", "witness"]),
     ("Inspect", &["status", "lag", "operations", "verify", "census"]),
-    ("Regions", &["link", "switchover", "failover", "failback", "cut-off", "definitions"]),
+    (
+        "Regions",
+        &["recover", "link", "switchover", "failover", "failback", "cut-off", "definitions"],
+    ),
     ("Data", &["namespace", "backup", "restore", "export", "import", "clean"]),
     ("Setup", &["topology", "config", "cert", "member", "user", "completions", "man"]),
     ("Testing", &["demo", "demo-ctl", "chaos", "simulate", "fuzz", "bench"]),

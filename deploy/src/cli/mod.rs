@@ -66,11 +66,18 @@ pub enum Command {
     /// It shows the state, the current lag, p50 and p99 of the last minute, the backlog and the
     /// safe times. Exit code 0 means that all links are live.
     Lag(lag::LagArgs),
-    /// List, pause, rewind, fully sync, fence, add and remove links between clusters.
+    /// Follow the remedies of `status` until all regions are healthy.
+    ///
+    /// It brings back clusters that were cut off, wiped, restored or fenced, and moves no home.
+    /// Before a step that can lose an acknowledged write, such as a failover, it stops and names
+    /// the choice. That, and a step that changes nothing, end it with exit code 1.
+    Recover(crate::admin::recover::RecoverArgs),
+    /// List, pause, rewind, fully sync, fence, add and remove links, and rejoin a cluster.
     Link(link::LinkArgs),
     /// List, drain, replace and remove nodes and other members.
     Member(member::MemberArgs),
-    /// List, create, alter and drop namespaces, and turn on their replication.
+    /// List, create, alter and drop namespaces, and set their replication, homes and automatic
+    /// failover.
     Namespace(namespace::NamespaceArgs),
     /// Show, pause and cancel moves of replicas and leaders.
     ///
@@ -186,6 +193,7 @@ impl Command {
             Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),
             Command::Lag(args) => lag::run(args),
+            Command::Recover(args) => crate::admin::recover::run(&args),
             Command::Link(args) => link::run(args),
             Command::Member(args) => member::run(args),
             Command::Namespace(args) => namespace::run(args),

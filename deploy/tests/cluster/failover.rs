@@ -10,6 +10,7 @@ mod discovery;
 mod failover_on_etcd;
 mod home_takeover;
 mod homes;
+mod recover;
 mod returning_regions;
 mod rewind_checkpoints;
 mod second_faults;

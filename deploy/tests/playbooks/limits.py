@@ -76,6 +76,7 @@ CASES = [
         "unknown cluster",
     ),
     Case("failback.yml -l virginia-2", ["failback --json", READY]),
+    Case("recover.yml -l virginia-2", ["recover --yes --json", READY]),
     Case(
         "switchover.yml -l paris-1 -e 'to=virginia flotilla_wait_healthy=false'",
         ["switchover --to=virginia --json"],

@@ -396,6 +396,8 @@ class Scenario:
         assert output.index("safe time of") < output.rindex("Run flotilla failover"), output
         assert succeeds(self.client("paris-3"), "INCR", "writes")
         self.set_network("virginia", "up")
+        self.play_twice("recover.yml")
+        assert writers() == ["paris"]
         self.play_twice("failback.yml")
         assert writers() == ["virginia"]
         self.flotilla("verify", "--timeout=60s")

@@ -42,7 +42,7 @@ pub struct Report {
     pub(crate) safe_time: Option<String>,
     /// The files to which a failback saved the writes that were cut off.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) saved: Vec<Saved>,
+    pub saved: Vec<Saved>,
     /// What was printed on the way.
     steps: Vec<String>,
 }

@@ -16,6 +16,8 @@ pub(super) const TIMED_OUT: i32 = 5;
 const NO_ANSWER_YET: i32 = 6;
 /// The `--timeout` of the commands that wait.
 const TIMEOUT: &str = "20s";
+/// It may take several steps, and waits for a steady status before each.
+pub(super) const RECOVER: &str = "recover --yes --timeout 30s";
 /// A command that runs for longer has ignored its timeout.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
@@ -66,7 +68,7 @@ impl Drill<'_> {
             _ => line.to_owned(),
         };
         self.log(format!("$ flotilla {line}"));
-        self.history.borrow_mut().moved_by_operator |= moves_homes(&line);
+        self.history.borrow_mut().moved_by_operator |= moves_homes(&line) || line == RECOVER;
         let began = self.now();
         let output = self.execute(&line, interrupt).await?;
         let json = serde_json::from_slice::<Json>(&output.stdout);
@@ -93,6 +95,11 @@ impl Drill<'_> {
     }
 
     async fn has_effect(&self, line: &str, stdout: &[u8]) -> Result<()> {
+        if line == RECOVER {
+            for (region, namespace) in self.copies() {
+                self.has_preloaded(region, namespace).await?;
+            }
+        }
         // PD may not have noticed a kill yet, so a target with a dead process proves nothing.
         let target = word_after(line, "--to").or(word_after(line, "rejoin"));
         if let Some(target) = target.filter(|it| self.is_running(it))

@@ -11,7 +11,7 @@
 //!   confirmed for all peers. Other writes may be in a cut-off file instead, or gone if the drill
 //!   destroyed them at their origin. A file also suffices if the drill destroyed a confirming copy.
 //! * `success_is_whole`: when an undisturbed command exits with 0, its target has the preloaded
-//!   keys and accepts writes in the moved namespaces.
+//!   keys and accepts writes in the moved namespaces. After `recover`, every region has the keys.
 //! * `advice_works`: at most 12 remedies, none with `--force`, reach a healthy state within 120 s.
 //!   Then `verify` finds the regions equal, and each namespace has one writer.
 //!

@@ -1,7 +1,8 @@
-//! Follows the remedies of `flotilla status --json` word for word, until all is healthy.
+//! Follows the remedies of `flotilla status --json` until all is healthy: with `flotilla recover`
+//! where that can finish the job, and otherwise word for word.
 
 use super::Drill;
-use super::commands::{REFUSED, TIMED_OUT};
+use super::commands::{RECOVER, REFUSED, TIMED_OUT};
 use super::damaged::failover_views;
 use super::names::{EAST, WITNESS};
 use anyhow::{Context, Result, bail, ensure};
@@ -17,6 +18,8 @@ const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 /// The command that status names for an unfinished restore.
 const ROLLBACK: &str = "restore --rollback";
+/// The remedies that are left to `recover`.
+const RECOVERABLE: [&str; 3] = ["failback", "link rejoin", "link resume"];
 /// A crisis with these words names no command, but a procedure in the manual.
 const NO_WHOLE_COPY: &str = "No copy has everything";
 /// What follows these words in a problem is for a member that never returns.
@@ -165,10 +168,19 @@ impl Drill<'_> {
         }
         if let Some(line) = remedy.command.map(|words| words.join(" ")) {
             ensure!(!line.contains("--force"), "the remedy `{line}` uses force");
-            let code = self.undisturbed(&line).await?;
+            let line = if self.can_recover(&line) { RECOVER } else { line.as_str() };
+            let code = self.undisturbed(line).await?;
             ensure!([0, REFUSED, TIMED_OUT].contains(&code), "`{line}` exited with {code}");
         }
         Ok(())
+    }
+
+    /// While anything is still broken, `recover` would only wait for the drill to repair it.
+    fn can_recover(&self, line: &str) -> bool {
+        let faults = self.faults.borrow();
+        faults.is_empty()
+            && faults.injected.is_none()
+            && RECOVERABLE.iter().any(|it| line.starts_with(it))
     }
 
     async fn await_pd(&self, region: &str) -> Result<()> {

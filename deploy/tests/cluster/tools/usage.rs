@@ -94,6 +94,8 @@ fn exit_codes_tell_usage_from_failure_from_silence() {
         (&["switchover", "--state", &missing], 2),
         (&["failover", "--to", "west"], 2),
         (&["failback", "--state", &missing], 2),
+        (&["recover", "--yes"], 2),
+        (&["recover", "--state", &missing], 2),
         (&["namespace", "drop", "jobs", "--yes"], 2),
         (&["link", "pause", "west", "--state", &missing], 2),
         (&["topology", "check", &file.display().to_string()], 1),
@@ -119,11 +121,15 @@ fn help_lists_each_subcommand_under_its_heading() {
     let words: Vec<&str> = entries.filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer witness \
         Inspect status lag operations verify census \
-        Regions link switchover failover failback cut-off definitions \
+        Regions recover link switchover failover failback cut-off definitions \
         Data namespace backup restore export import clean \
         Setup topology config cert member user completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
+    let unwrapped = Vec::from_iter(list.split_whitespace()).join(" ");
+    for topic in ["rejoin a cluster", "homes and automatic failover"] {
+        assert!(unwrapped.contains(topic), "{list}");
+    }
 }
 
 #[test]

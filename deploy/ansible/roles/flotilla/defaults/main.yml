@@ -27,8 +27,8 @@ flotilla_enable_sync: false
 flotilla_delete_data: false
 # The label of a rotation. Certificates and the CA are replaced once for each label.
 flotilla_rotation: "{{ now(utc=true, fmt='%Y-%m-%d') }}"
-# Further arguments for the command of backup.yml, restore.yml, switchover.yml, failover.yml or
-# failback.yml. backup.yml always passes --if-missing.
+# Further arguments for the command of backup.yml, restore.yml, switchover.yml, failover.yml,
+# failback.yml or recover.yml. backup.yml always passes --if-missing.
 flotilla_options: []
 
 # flotilla_home is in the inventory: the first cluster, if the topology file selects an automatic

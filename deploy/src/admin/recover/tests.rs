@@ -1,0 +1,120 @@
+use super::plan::{Advice, Course, GIVE_UP_AFTER, Obstacle, REPEATS_MAX, STEP_AFTER};
+use super::step::Step;
+use flotilla_topology::api::{
+    ClusterHealth, ClusterMap, ClusterStatus, LinkState, LinkStatus, MemberHealth, NamespaceInfo,
+    NamespaceSpec, PeerCluster, Status,
+};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
+use flotilla_topology::regions::{Action, Remedy};
+use std::time::Instant;
+
+fn advice(change: impl FnOnce(&mut Remedy)) -> Advice {
+    let mut remedy = Remedy::default();
+    change(&mut remedy);
+    Advice::of_remedy(&remedy)
+}
+
+fn create_at(at: &str) -> Action {
+    let spec = NamespaceSpec { name: "jobs".into(), partitions: 1, replicas: 1, synced: true };
+    let (id, options) = (NamespaceId(1), Default::default());
+    Action::Create(NamespaceInfo { id, spec, switched: false, options }, at.into(), "east".into())
+}
+
+#[test]
+fn a_remedy_that_can_lose_a_write_is_left_to_the_operator() {
+    for action in [
+        Action::Failover("west".into(), vec![]),
+        Action::ForcedFailover("west".into(), vec![]),
+        Action::Fence("east".into()),
+        Action::DropLease("jobs".into(), "west".into()),
+        Action::DropStrict("jobs".into(), "west".into()),
+        Action::Sync("jobs".into(), "west".into()),
+        create_at("east"),
+    ] {
+        let found = advice(|it| it.action = Some(action.clone()));
+        assert_eq!(found, Advice::Stop(Obstacle::Choice), "{action}");
+    }
+    assert_eq!(advice(|it| it.needs_choice = true), Advice::Stop(Obstacle::Choice));
+}
+
+#[test]
+fn a_safe_remedy_is_taken_once_its_clusters_are_back() {
+    for action in [
+        Action::Failback("west".into()),
+        Action::Rejoin("west".into()),
+        Action::Resume("west".into(), "east".into()),
+        create_at("west"),
+    ] {
+        let step = Step::of(&action).unwrap();
+        assert!(step.to_string().starts_with(&action.to_string()), "{step}");
+        assert_eq!(advice(|it| it.action = Some(action.clone())), Advice::Take(step));
+        let found = advice(|it| (it.start, it.action) = (Some("west".into()), Some(action)));
+        assert_eq!(found, Advice::Stop(Obstacle::Down));
+    }
+    assert_eq!(advice(|_| ()), Advice::Wait);
+}
+
+#[test]
+fn regions_without_a_crisis_are_not_always_healthy() {
+    let map = ClusterMap::new(ClusterId(1), "east");
+    let mut east =
+        ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None };
+    let of =
+        |it: &ClusterStatus, silent: &[String]| Advice::of(&[Status::from(it.clone())], silent).0;
+    assert_eq!(of(&east, &[]), Advice::Healthy);
+    assert_eq!(of(&east, &["west: no answer".to_owned()]), Advice::Stop(Obstacle::Silent));
+    east.links.push(LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Merging));
+    assert_eq!(of(&east, &[]), Advice::Wait);
+    east.links.clear();
+    east.problems.push("a replica lags".into());
+    assert_eq!(of(&east, &[]), Advice::Wait);
+    east.map.peers.push(PeerCluster { id: ClusterId(2), paused: true, ..Default::default() });
+    assert_eq!(of(&east, &[]), Advice::Stop(Obstacle::Paused));
+    let dead = MemberHealth {
+        role: Role::Node,
+        name: "n1".into(),
+        alive: false,
+        leads: false,
+        heartbeats: 0,
+        certificate_seconds_left: None,
+        unreachable: Vec::new(),
+    };
+    east.health = Some(ClusterHealth { members: vec![dead], ..Default::default() });
+    assert_eq!(of(&east, &[]), Advice::Stop(Obstacle::Down));
+}
+
+#[test]
+fn advice_counts_only_once_it_has_lasted() {
+    let step = Advice::Take(Step::Rejoin("west".into()));
+    for (advice, time) in [(step, STEP_AFTER), (Advice::Stop(Obstacle::Down), GIVE_UP_AFTER)] {
+        let (mut course, start) = (Course::default(), Instant::now());
+        assert!(!course.is_due(&advice, start));
+        assert!(!course.is_due(&advice, start + time / 2));
+        assert!(!course.is_due(&Advice::Wait, start + time / 2));
+        assert!(!course.is_due(&advice, start + time), "it was interrupted");
+        assert!(course.is_due(&advice, start + time * 2));
+    }
+}
+
+#[test]
+fn a_step_that_changes_nothing_is_futile_once_the_status_has_caught_up() {
+    let (mut course, start) = (Course::default(), Instant::now());
+    let step = Step::Failback("east".into());
+    let (again, finished) = (Advice::Take(step.clone()), start + GIVE_UP_AFTER);
+    assert!(!course.is_due(&again, start) && !course.is_futile(&step));
+    course.record(step.clone());
+    assert!(!course.is_due(&again, finished));
+    assert!(!course.is_due(&again, finished + STEP_AFTER));
+    assert!(course.is_due(&again, finished + GIVE_UP_AFTER) && course.is_futile(&step));
+}
+
+#[test]
+fn steps_that_undo_each_other_are_futile() {
+    let mut course = Course::default();
+    let steps = ["east", "west"].map(|name| Step::Rejoin(name.into()));
+    for step in steps.iter().cycle().take(2 * REPEATS_MAX) {
+        assert!(!course.is_futile(step));
+        course.record(step.clone());
+    }
+    assert!(course.is_futile(&steps[0]));
+}
