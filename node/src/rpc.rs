@@ -1,6 +1,7 @@
 //! The node's internal RPC service: Raft messages, forwarded commands, read barriers, batches from
 //! other clusters, and digests. Requests on one connection are accepted in arrival order.
 
+mod changes;
 mod marks;
 mod provisional;
 mod replies;
@@ -8,6 +9,7 @@ mod routes;
 
 use crate::router::RoutingTable;
 use bytes::Bytes;
+use flotilla_base::codec::WireValue;
 use flotilla_group::inspect::census;
 use flotilla_group::inspect::digest::{DigestAnswer, DigestCall, KeyPage};
 use flotilla_group::leader::Work;
@@ -28,7 +30,8 @@ use flotilla_group::replica::export::{self, SyncSnapshots};
 use flotilla_group::replica::transfer::encode_applied;
 use flotilla_group::replica::{Group, ReadError};
 use flotilla_group::sync::audit::AuditCheckpoint;
-use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
+use flotilla_group::sync::full::changes::ChangesRequest;
+use flotilla_group::sync::full::export_request::SourceRequest;
 use flotilla_group::sync::full::import_request::StateRequest;
 use flotilla_group::sync::home::notice::NoticeRequest;
 use flotilla_group::sync::rollback_detection::HistoryRequest;
@@ -344,6 +347,11 @@ impl NodeService {
         let group = match kind {
             kinds::NOTICE => NoticeRequest::decode(payload).ok().map(|request| request.group),
             kinds::LINK_HISTORY => HistoryRequest::decode(payload).ok().map(|it| it.group),
+            kinds::CHANGES => match ChangesRequest::decode(payload) {
+                Ok(ChangesRequest::Basis { group, .. }) => Some(group),
+                Ok(ChangesRequest::Page { query, .. }) => Some(query.group),
+                _ => None,
+            },
             _ => match SourceRequest::decode(payload) {
                 Ok(SourceRequest::Cut { group, .. }) => Some(group),
                 Ok(SourceRequest::Rows { .. } | SourceRequest::Drop { .. }) => return true,
@@ -364,26 +372,13 @@ impl NodeService {
             | SourceRequest::CompareKeys { group, .. } => Some(self.group(*group)?),
             _ => None,
         };
-        Ok(Box::pin(async move {
-            let compares = !matches!(request, SourceRequest::Cut { .. });
-            if let Some(group) = group.as_ref().filter(|_| compares)
-                && group.barrier().await.is_err()
-            {
-                return Ok(group.not_leader::<SourceAnswer>().encode());
+        let compared = group.clone().filter(|_| !matches!(request, SourceRequest::Cut { .. }));
+        Ok(read_blocking(compared, move || match (&request, &group) {
+            (SourceRequest::Cut { after, keep, peer, mesh, .. }, Some(group)) => {
+                snapshots.cut(group, *after, *keep, (*peer, *mesh))
             }
-            let answered = tokio::task::spawn_blocking(move || match (&request, &group) {
-                (SourceRequest::Cut { after, keep, peer, mesh, .. }, Some(group)) => {
-                    snapshots.cut(group, *after, *keep, (*peer, *mesh))
-                }
-                (_, Some(group)) => export::compare(group, &request),
-                (_, None) => snapshots.read(&request),
-            });
-            let answer = match answered.await {
-                Ok(Ok(answer)) => Answer::Done(answer),
-                Ok(Err(reason)) => Answer::Refused { reason },
-                Err(_) => Answer::Refused { reason: "reading failed: see the node's log".into() },
-            };
-            Ok(answer.encode())
+            (_, Some(group)) => export::compare(group, &request),
+            (_, None) => snapshots.read(&request),
         }))
     }
 
@@ -427,6 +422,26 @@ impl NodeService {
 }
 
 type Pending = futures::future::BoxFuture<'static, Result<Bytes, RpcRefused>>;
+
+/// Answers a request of a full sync on a thread that may block, after a read barrier of this group.
+fn read_blocking<T: WireValue + Send + 'static>(
+    barrier: Option<Arc<Group>>,
+    read: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Pending {
+    Box::pin(async move {
+        if let Some(group) = barrier
+            && group.barrier().await.is_err()
+        {
+            return Ok(group.not_leader::<T>().encode());
+        }
+        let answer = match tokio::task::spawn_blocking(read).await {
+            Ok(Ok(answer)) => Answer::Done(answer),
+            Ok(Err(reason)) => Answer::Refused { reason },
+            Err(_) => Answer::Refused { reason: "reading failed: see the node's log".into() },
+        };
+        Ok(answer.encode())
+    })
+}
 
 fn bad_payload(error: &dyn std::fmt::Display) -> RpcRefused {
     RpcRefused::new(REFUSED_PAYLOAD, format!("bad payload: {error}"))

@@ -80,6 +80,13 @@ impl RowRange {
         RowRange { slot, from: None, to: None }
     }
 
+    /// All rows of a key.
+    pub fn of_key(slot: Slot, key: &[u8]) -> RowRange {
+        let (head, elements) = (keys::head(slot, key), keys::elements(slot, key));
+        let to = Some(Resume::new(keys::behind(&head), elements.end));
+        RowRange { slot, from: Some(Resume::new(head, elements.start)), to }
+    }
+
     fn slots(&self) -> SlotRange {
         SlotRange { first: self.slot, last: self.slot }
     }

@@ -9,6 +9,9 @@
 //! [`LOGS_BYTES_MIN`] while disk space is low, is each group limited to an equal share; groups
 //! below their share are unaffected.
 //!
+//! Within the same limits, nothing is purged between an automatic takeover and the old home's
+//! return, because the log then names the keys that the return must compare.
+//!
 //! None of these limits applies to a replica or peer that is behind but progresses: see `holds`.
 
 use crate::config::Config;
@@ -262,7 +265,7 @@ fn purge_upto(
 ) -> Option<u64> {
     let (applied, purged, now) = (group.applied(), group.raft.purged().index, Instant::now());
     let last = applied.log_id.index;
-    let spared = pressure.spares(last, backlog, (now, applied.bytes));
+    let mut spared = pressure.spares(last, backlog, (now, applied.bytes));
     let beyond = pressure.forces(spared, backlog, (now, applied.bytes));
     let mut lacked = last;
     // On a node with many groups, most have nothing to purge: skip the query of their replicas'
@@ -281,6 +284,10 @@ fn purge_upto(
             let label = group.context.group.to_string();
             metrics::gauge!("flotilla_backlog_bytes", "group" => label).set(behind);
             lacked = lacked.min(floor);
+            // A full sync looks for changed keys from somewhat before the peer's position.
+            if !pressure.old && !pressure.shrink {
+                spared = spared.min(floor.saturating_sub(KEPT_ENTRIES / 2));
+            }
         }
         Ok(None) => {}
         Err(error) => {
@@ -291,6 +298,9 @@ fn purge_upto(
             return None;
         }
     }
+    if !pressure.scarce && serves_a_return(keeper, group, purged) {
+        lacked = lacked.min(purged);
+    }
     // Entries may be large, so the peers' budget also limits the log retained for replicas.
     let lacked = lacked.min(archived).max(beyond).min(pressure.held);
     kept.add(lacked.max(purged), applied.bytes, backlog);
@@ -300,6 +310,15 @@ fn purge_upto(
         || upto >= purged + PURGE_STEP
         || bytes(purged).saturating_sub(bytes(upto)) >= PURGE_STEP_BYTES;
     many.then_some(upto)
+}
+
+/// Whether the log still has all that happened since an automatic takeover fenced a peer.
+fn serves_a_return(keeper: &GroupKeeper, group: &Group, purged: u64) -> bool {
+    let Some(map) = keeper.routes.map().filter(|_| group.synced().is_on()) else { return false };
+    let awaited = map.peers.iter().filter(|peer| keeper.fence_scope.lock().awaits(&map, peer));
+    let awaited = Vec::from_iter(awaited);
+    !awaited.is_empty()
+        && group.acknowledged(awaited).is_ok_and(|all| all.iter().any(|(_, index)| *index > purged))
 }
 
 /// The index after which other replicas still need a log that ends at `last`. Replicas that catch

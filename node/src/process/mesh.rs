@@ -7,8 +7,8 @@ use crate::process::groups::GroupKeeper;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::live_set::LiveSet;
 use flotilla_net::pd_client::PdClient;
-use flotilla_topology::api::{ClusterMap, PdRequest, Response, Spared};
-use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::api::{ClusterMap, PdRequest, PeerCluster, Response, Spared, Standing};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -22,6 +22,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct FenceScope {
     mesh_version: u64,
     spared: Vec<Spared>,
+    expected_returns: Vec<ClusterId>,
+}
+
+impl FenceScope {
+    /// Whether an automatic takeover may have fenced this peer, and it is not live again yet.
+    pub(super) fn awaits(&self, map: &ClusterMap, peer: &PeerCluster) -> bool {
+        match peer.standing {
+            Standing::Live => false,
+            Standing::Fenced if self.mesh_version < map.mesh_version => true,
+            Standing::Fenced | Standing::Returning => self.expected_returns.contains(&peer.id),
+        }
+    }
 }
 
 /// Keeps the keeper's [`FenceScope`] up to date while a peer is fenced.
@@ -38,7 +50,8 @@ pub(super) async fn watch_fences(keeper: Arc<GroupKeeper>, pd: PdClient) {
         let status = pd.ask(PdRequest::Status).await.ok().and_then(Response::into_status);
         if let Some(status) = status.filter(|it| !it.facts.store_lost) {
             let (mesh_version, spared) = (status.map.mesh_version, status.facts.spared);
-            *keeper.fence_scope.lock() = FenceScope { mesh_version, spared };
+            let expected_returns = status.facts.expected_returns;
+            *keeper.fence_scope.lock() = FenceScope { mesh_version, spared, expected_returns };
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }
@@ -102,8 +115,7 @@ fn live_set(map: &ClusterMap, namespace: NamespaceId, scope: &FenceScope) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::api::{Home, NamespaceHome, PeerCluster, Standing};
-    use flotilla_topology::ids::ClusterId;
+    use flotilla_topology::api::{Home, NamespaceHome};
 
     #[test]
     fn only_a_moved_namespace_is_fenced_before_the_scope_is_known() {
@@ -119,7 +131,7 @@ mod tests {
         });
         let fences = |mesh_version| {
             let spared = vec![Spared::new(east, [NamespaceId(2)].into())];
-            let scope = FenceScope { mesh_version, spared };
+            let scope = FenceScope { mesh_version, spared, expected_returns: vec![east] };
             [1, 2, 3].map(|id| Some(live_set(&map, NamespaceId(id), &scope)?.fenced.len()))
         };
         assert_eq!(fences(4), [Some(1), None, None]);

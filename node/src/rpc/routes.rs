@@ -84,6 +84,9 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::FULL_STATE => {
             (AndPdForHomes(&[Syncer, Client]), Spawned(|node, it| node.full_state(it.payload)))
         }
+        kinds::CHANGES => {
+            (AndPdForHomes(&[Syncer, Client]), Spawned(|node, it| node.changes(it.payload)))
+        }
         kinds::LINK_HISTORY => (
             AndPdForHomes(&[Syncer, Client]),
             Spawned(|node, it| node.history(it.peer.role, it.payload)),
@@ -157,12 +160,12 @@ mod tests {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
         let node = (1..=8).chain(20..=28).chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136]);
-        let syncer = (30..=37).chain([39, 41, 44, 135, 136]);
+        let syncer = (30..=37).chain([39, 41, 44, 45, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));
-        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 120]);
+        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 120]);
         assert_eq!(allowed(Role::Pd, false), [34, 37]);
-        assert_eq!(allowed(Role::Pd, true), [34, 36, 37, 39, 41]);
+        assert_eq!(allowed(Role::Pd, true), [34, 36, 37, 39, 41, 45]);
         assert_eq!(refusal(Role::Node, kinds::FULL_STATE, true), Some(REFUSED_ROLE));
     }
 }

@@ -6,12 +6,15 @@ use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_client::exit::{self, Exit};
 use flotilla_client::leader::{ask_leader, read_answer};
+use flotilla_group::sync::full::changes::{
+    Basis, ChangedKeys, ChangesAnswer, ChangesRequest, Next,
+};
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_group::sync::rollback_detection::{Gap, History, HistoryRequest};
-use flotilla_model::full_state::{RangeRows, Resume, RowRange};
-use flotilla_model::{Effect, keys};
+use flotilla_model::Effect;
+use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
@@ -29,6 +32,7 @@ const INSTALLING_PAUSE: Duration = Duration::from_millis(500);
 const INSTALLING_TRIES_MAX: usize = 600;
 /// The approximate bytes of the keys that one request names.
 const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
+const UNEXPECTED: &str = "unexpected response from a node: check that it runs the same version";
 
 /// Reaches the nodes of another cluster through that cluster's PD.
 pub trait Relay {
@@ -149,7 +153,8 @@ impl<'a> Nodes<'a> {
         for (node, client) in self.replicas(group) {
             match ask_for_snapshot(client, &request).await {
                 Ok(SourceAnswer::Cut { cut, state }) => {
-                    let snapshot = GroupSnapshot { client, id: cut, meta: state };
+                    let snapshot =
+                        GroupSnapshot { client, id: cut, level: self.map.level, meta: state };
                     let closed = snapshot.meta.home.as_ref().filter(|row| row.open_in.is_none());
                     if closed.map(|row| row.statement.home) >= closed_by {
                         return Ok(snapshot);
@@ -189,25 +194,56 @@ async fn ask(client: &NodeClient<'_>, request: Bytes) -> anyhow::Result<SourceAn
 pub(super) struct GroupSnapshot<'a> {
     client: &'a NodeClient<'a>,
     id: u64,
+    level: FormatLevel,
     pub(super) meta: SyncSnapshotMeta,
 }
 
 impl GroupSnapshot<'_> {
+    async fn ask_changes(&self, request: ChangesRequest) -> anyhow::Result<ChangesAnswer> {
+        Ok(read_answer(self.client.call(Class::Bulk, kinds::CHANGES, request.encode()).await)?)
+    }
+
+    /// Which writes the snapshot has, if the node can say that.
+    pub(super) async fn basis(&self) -> anyhow::Result<Option<Basis>> {
+        if self.level < FormatLevel::FIVE {
+            return Ok(None);
+        }
+        let request = ChangesRequest::Basis { group: self.meta.group, cut: Some(self.id) };
+        let ChangesAnswer::Basis(basis) = self.ask_changes(request).await? else {
+            bail!(UNEXPECTED)
+        };
+        Ok(basis)
+    }
+
+    /// Reads the keys with writes that `others` may lack, or every row if the log cannot name them.
+    pub(super) async fn scan_beyond(&self, others: &[Basis]) -> anyhow::Result<Reader<'_>> {
+        let first = self.basis().await?.and_then(|basis| basis.beyond(others));
+        let mut next = first.map_or(Next::CompareAll, Next::Read);
+        let mut keys = ChangedKeys::default();
+        while let Next::Read(query) = next {
+            let request = ChangesRequest::Page { query, cut: Some(self.id) };
+            let ChangesAnswer::Page(page) = self.ask_changes(request).await? else {
+                bail!(UNEXPECTED)
+            };
+            next = keys.add(query, page);
+        }
+        Ok(match next {
+            Next::Complete => Reader { later: keys, ..Reader::new(self, VecDeque::new()) },
+            _ => self.scan(),
+        })
+    }
+
     /// Reads every row.
     pub(super) fn scan(&self) -> Reader<'_> {
         let slots = self.meta.slots.first.0..=self.meta.slots.last.0;
         let ranges = slots.map(|slot| RowRange::of_slot(Slot(slot))).collect();
-        Reader { snapshot: self, ranges, received: VecDeque::new() }
+        Reader::new(self, ranges)
     }
 
     /// Reads only these keys, in this order.
     pub(super) fn keys<'k>(&self, names: impl Iterator<Item = (Slot, &'k Bytes)>) -> Reader<'_> {
-        let ranges = names.map(|(slot, key)| {
-            let (head, elements) = (keys::head(slot, key), keys::elements(slot, key));
-            let to = Some(Resume::new(keys::behind(&head), elements.end));
-            RowRange { slot, from: Some(Resume::new(head, elements.start)), to }
-        });
-        Reader { snapshot: self, ranges: ranges.collect(), received: VecDeque::new() }
+        let ranges = names.map(|(slot, key)| RowRange::of_key(slot, key));
+        Reader::new(self, ranges.collect())
     }
 
     pub(super) async fn release(self) -> SyncSnapshotMeta {
@@ -222,10 +258,16 @@ impl GroupSnapshot<'_> {
 pub(super) struct Reader<'a> {
     snapshot: &'a GroupSnapshot<'a>,
     ranges: VecDeque<RowRange>,
+    /// The keys to read after `ranges`, in a form that takes less memory.
+    later: ChangedKeys,
     received: VecDeque<RangeRows>,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn new(snapshot: &'a GroupSnapshot<'a>, ranges: VecDeque<RowRange>) -> Reader<'a> {
+        Reader { snapshot, ranges, later: ChangedKeys::default(), received: VecDeque::new() }
+    }
+
     async fn fetch(&mut self) -> anyhow::Result<()> {
         let mut bytes = 0;
         let ranges = self.ranges.iter().take(PARTS_MAX).take_while(|range| {
@@ -236,7 +278,7 @@ impl Reader<'_> {
         let wanted = ranges.cloned().map(Wanted::all).collect();
         let request = SourceRequest::Rows { cut: self.snapshot.id, wanted }.encode();
         let SourceAnswer::Rows(parts) = ask(self.snapshot.client, request).await? else {
-            bail!("unexpected response from a node: check that it runs the same version");
+            bail!(UNEXPECTED);
         };
         self.received = parts.into();
         Ok(())
@@ -244,6 +286,9 @@ impl Reader<'_> {
 
     /// Some rows of the first unfinished range, or `None` after the last range.
     pub(super) async fn next_rows(&mut self) -> anyhow::Result<Option<Vec<Effect>>> {
+        if self.ranges.is_empty() {
+            self.ranges = self.later.take_step().into();
+        }
         if self.received.is_empty() && !self.ranges.is_empty() {
             self.fetch().await?;
         }

@@ -5,6 +5,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_net::transport::kinds;
 
 const VERSION: u8 = 1;
+const READS: [u16; 3] = [kinds::FULL_STATE, kinds::LINK_HISTORY, kinds::CHANGES];
 /// Longer than any member's name.
 const NAME_BYTES_MAX: usize = 256;
 
@@ -14,7 +15,7 @@ const NAME_BYTES_MAX: usize = 256;
 pub struct RelayedRead {
     /// The name of the node.
     pub node: String,
-    /// The RPC kind: `FULL_STATE` or `LINK_HISTORY`. No other is decoded.
+    /// The RPC kind: `FULL_STATE`, `LINK_HISTORY` or `CHANGES`. No other is decoded.
     pub kind: u16,
     /// The node's request.
     pub payload: Bytes,
@@ -41,9 +42,9 @@ impl RelayedRead {
         let mut from = Decoder::shared(payload);
         from.version(VERSION)?;
         let node = from.text(NAME_BYTES_MAX)?.to_owned();
-        let other = from.error("the RPC kind of a read (36 or 39)");
+        let other = from.error("the RPC kind of a read (36, 39 or 45)");
         let kind = u16::try_from(from.varint()?).ok();
-        let kind = kind.filter(|kind| [kinds::FULL_STATE, kinds::LINK_HISTORY].contains(kind));
+        let kind = kind.filter(|kind| READS.contains(kind));
         Ok(RelayedRead { node, kind: kind.ok_or(other)?, payload: from.rest_bytes() })
     }
 }
@@ -62,9 +63,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_reads_are_decoded(node in "[a-z0-9-]{0,64}", kind in 30..45_u16, payload: Vec<u8>) {
+        fn only_reads_are_decoded(node in "[a-z0-9-]{0,64}", kind in 30..50_u16, payload: Vec<u8>) {
             let read = RelayedRead::new(&node, kind, payload.into());
-            let is_read = kind == kinds::FULL_STATE || kind == kinds::LINK_HISTORY;
+            let is_read = [36, 39, 45].contains(&kind);
             prop_assert_eq!(RelayedRead::decode(&read.encode()).ok(), is_read.then_some(read));
         }
     }

@@ -54,7 +54,10 @@ pub struct PeerRecord {
     /// Its last fence was that of an automatic failover, so it may rejoin without an operator.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_return: bool,
-    /// What that fence leaves out.
+    /// The `merge_epoch` of the last `link merge`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operator_merge: Option<u64>,
+    /// What the fence of an automatic failover leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spared: Option<SparedRecord>,
     /// The takeovers from it since that fence that lost no acknowledged write.
@@ -263,9 +266,26 @@ impl State {
         ])
     }
 
+    pub(super) fn operator_merges(&self) -> BTreeMap<String, u64> {
+        let peers = self.durable.peers.values().filter(|record| record.gone.is_none());
+        peers.filter_map(|it| Some((it.peer.name.clone(), it.operator_merge?))).collect()
+    }
+
+    /// Requests a full sync that may compare only the changed keys.
+    pub(super) fn merge_changes(&mut self, peer: &str) -> Result<Done, Refusal> {
+        let PeerCluster { id, name, .. } = self.not_fenced(peer)?.clone();
+        self.peer_mut(id).merge_epoch += 1;
+        Ok(Done::Plan {
+            lines: vec![format!("`{name}` is sent the writes that it lacks")],
+            done: true,
+        })
+    }
+
     fn merge(&mut self, peer: &str) -> Result<Vec<String>, Refusal> {
         let PeerCluster { id, name, paused, .. } = self.not_fenced(peer)?.clone();
-        self.peer_mut(id).merge_epoch += 1;
+        let record = self.record_mut(id);
+        record.peer.merge_epoch += 1;
+        record.operator_merge = Some(record.peer.merge_epoch);
         let mut lines = vec![
             format!(
                 "all rows of {} are compared with those of `{name}`, and missing rows are sent",

@@ -11,6 +11,7 @@
 //! * `send`: the side that has the state.
 //! * `receive`: the side that merges it.
 //! * `pin`: what the sending group records about a peer during a full sync.
+//! * `scope`: whether all rows must be compared, or the keys that the logs name are enough.
 //!
 //! The messages are defined in `wire::full_sync`.
 //!
@@ -32,6 +33,8 @@ pub mod receive;
 
 pub mod pin;
 
+pub mod scope;
+
 use crate::divergence::{Blocked, Diverged};
 use flotilla_group::messages::sync::clip;
 use flotilla_topology::api::LinkState;
@@ -45,8 +48,10 @@ pub struct FullSyncRequest {
     pub after: LogId,
     /// The latest of this cluster's timestamps that the peer has, in milliseconds; 0 if unknown.
     pub had_ms: u64,
-    /// The operator's latest request for a full sync, which is fulfilled when this one completes.
+    /// The latest request for a full sync, which is fulfilled when this one completes.
     pub request: u64,
+    /// The last request that was fulfilled.
+    pub done: u64,
 }
 
 /// Why a full sync did not complete.

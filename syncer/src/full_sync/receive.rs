@@ -10,7 +10,10 @@ use crate::local::mesh::Mesh;
 use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
 use crate::wire::Message;
 use crate::wire::full_sync::FullSyncMessage;
+use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
+use flotilla_base::codec::WireValue;
+use flotilla_group::sync::full::changes::{Basis, ChangesAnswer, ChangesRequest, Page, Query};
 use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::full::export_request::{SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::{
@@ -19,6 +22,7 @@ use flotilla_group::sync::full::import_request::{
 use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::{GroupId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -104,6 +108,14 @@ impl Receiving {
         self.send(FullSyncMessage::Opened { rejoining: self.rejoining });
         loop {
             match self.wire.next().await.map_err(ReceiveError::Lost)? {
+                Message::FullSync(FullSyncMessage::AskBases) => {
+                    let bases = self.bases().await?;
+                    self.send(FullSyncMessage::Bases(bases));
+                }
+                Message::FullSync(FullSyncMessage::AskPage(query)) => {
+                    let page = self.page(query).await?;
+                    self.send(FullSyncMessage::Page(page));
+                }
                 Message::FullSync(FullSyncMessage::States(states)) => {
                     let different = self.different(states).await?;
                     self.send(FullSyncMessage::Different(different));
@@ -236,15 +248,48 @@ impl Receiving {
         target: GroupId,
         request: SourceRequest,
     ) -> Result<SourceAnswer, ReceiveError> {
-        let asked = self.leaders.ask_until_answered::<SourceAnswer>(
-            target,
-            kinds::FULL_STATE,
-            request.encode(),
-            STEP_DEADLINE,
-        );
+        self.read(target, kinds::FULL_STATE, request.encode()).await
+    }
+
+    async fn read<T: WireValue>(
+        &self,
+        target: GroupId,
+        kind: u16,
+        payload: Bytes,
+    ) -> Result<T, ReceiveError> {
+        let asked = self.leaders.ask_until_answered(target, kind, payload, STEP_DEADLINE);
         match tokio::time::timeout(STEP_RETRY_MAX, asked).await {
             Ok(answer) => answer.map_err(ReceiveError::Refused),
             Err(_) => Err(ReceiveError::Refused(format!("group {target} does not answer"))),
+        }
+    }
+
+    async fn bases(&self) -> Result<Vec<Basis>, ReceiveError> {
+        let mut bases = Vec::new();
+        if self.leaders.map().is_none_or(|map| map.level < FormatLevel::FIVE) {
+            return Ok(bases);
+        }
+        for &(group, _) in &self.targets {
+            let request = ChangesRequest::Basis { group, cut: None };
+            match self.read(group, kinds::CHANGES, request.encode()).await? {
+                ChangesAnswer::Basis(Some(basis)) => bases.push(basis),
+                ChangesAnswer::Basis(None) => return Ok(Vec::new()),
+                other => return Err(unexpected(other)),
+            }
+        }
+        Ok(bases)
+    }
+
+    async fn page(&self, query: Query) -> Result<Option<Page>, ReceiveError> {
+        let group = query.group;
+        if !self.targets.iter().any(|(target, _)| *target == group) {
+            let reason = format!("group {group} is not part of this full sync");
+            return Err(ReceiveError::Refused(reason));
+        }
+        let request = ChangesRequest::Page { query, cut: None };
+        match self.read(group, kinds::CHANGES, request.encode()).await? {
+            ChangesAnswer::Page(page) => Ok(page),
+            other => Err(unexpected(other)),
         }
     }
 

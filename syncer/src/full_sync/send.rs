@@ -1,6 +1,8 @@
 //! The sending side of a full sync: takes a sync snapshot on one of the group's replicas, compares
 //! digests with the peer, and sends what differs.
 
+mod changes;
+
 use super::{FullSyncError, FullSyncRequest, pin};
 use crate::divergence;
 use crate::link::dial::Link;
@@ -12,6 +14,8 @@ use crate::local::leaders::Leaders;
 use crate::route::Route;
 use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::{HOMES_VERSION, Message};
+use bytes::Bytes;
+use flotilla_base::codec::WireValue;
 use flotilla_group::messages::sync::AckedPosition;
 use flotilla_group::replica::export::SNAPSHOT_IDLE_MAX;
 use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, States, Wanted};
@@ -55,13 +59,13 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_millis(250);
 /// The progress of a full sync.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct FullSyncProgress {
-    /// Share of the slots that are done, 0 to 1.
+    /// Share of the slots or changed keys that are done, 0 to 1.
     pub done: f64,
     /// The rows that were sent.
     pub rows: u64,
     /// Their bytes.
     pub bytes: u64,
-    /// An estimate of all bytes, from the slots that are done.
+    /// An estimate of all bytes, from that share.
     pub total_bytes: Option<u64>,
     /// When the peer accepted the full sync.
     pub started: Option<Instant>,
@@ -75,12 +79,13 @@ pub struct FullSyncProgress {
 static ATTEMPTS: AtomicU16 = AtomicU16::new(0);
 
 /// Runs a full sync of a route's group to its peer, and records the completed request in the group.
-/// Retrying after any error is safe.
+/// With `all_rows` it does not look for the changed keys. Retrying after any error is safe.
 pub async fn run(
     route: Route,
     link: Arc<Link>,
     leaders: Leaders,
     order: FullSyncRequest,
+    all_rows: bool,
     progress: watch::Sender<FullSyncProgress>,
 ) -> Result<(), FullSyncError> {
     route.check_shape(&link).map_err(FullSyncError::remote)?;
@@ -96,7 +101,7 @@ pub async fn run(
         let (in_flight, taken, rejoining, touched) = (0, None, false, Instant::now());
         let sending =
             Sending { route, link, kept, wire, progress, in_flight, taken, rejoining, touched };
-        match sending.run(state, &acked).await {
+        match sending.run(state, &acked, all_rows).await {
             Ok(()) => {
                 let done = AckedPosition { merged: Some(order.request), ..acked };
                 return write(&leaders, &done).await.map_err(FullSyncError::local);
@@ -195,8 +200,16 @@ pub(crate) async fn ask(
     node: &str,
     request: SourceRequest,
 ) -> Result<SourceAnswer, String> {
-    let payload = request.encode();
-    let asked = leaders.ask_node(node, Class::Forward, kinds::FULL_STATE, payload, ASK_DEADLINE);
+    call(leaders, node, kinds::FULL_STATE, request.encode()).await
+}
+
+async fn call<T: WireValue>(
+    leaders: &Leaders,
+    node: &str,
+    kind: u16,
+    payload: Bytes,
+) -> Result<T, String> {
+    let asked = leaders.ask_node(node, Class::Forward, kind, payload, ASK_DEADLINE);
     asked.await.map_err(|failure| match failure {
         Failure::Again => "no answer".into(),
         Failure::Refused(reason) => reason,
@@ -338,6 +351,7 @@ impl Sending<'_> {
         mut self,
         state: SyncSnapshotMeta,
         acked: &AckedPosition,
+        all_rows: bool,
     ) -> Result<(), SendError> {
         let slots = state.slots;
         let id = merge_id(self.route.assignment_epoch, ATTEMPTS.fetch_add(1, Ordering::Relaxed));
@@ -356,19 +370,35 @@ impl Sending<'_> {
             }
             other => return Err(unexpected(other)),
         }
+        // Before the pin, which lets the log up to the snapshot be purged.
+        let changed = if all_rows { Err("requested") } else { self.changed_keys().await? };
+        let (group, peer) = (self.route.group, &self.route.peer_name);
+        match &changed {
+            Ok(keys) => {
+                tracing::info!(%group, %peer, keys = keys.iter().len(), "comparing changes")
+            }
+            Err(reason) => tracing::info!(%group, %peer, reason, "comparing all rows"),
+        }
         // Pin only after the peer has accepted. If it refuses because a later assignment is running
         // a full sync, our position could allow the log after that one's snapshot to be purged.
         write(&self.kept.leaders, acked).await.map_err(SendError::Local)?;
         self.progress.send_modify(|now| now.started = Some(Instant::now()));
         let (leaders, own) = (self.kept.leaders.clone(), self.route.origin.cluster);
         let renewing = renew_pin(leaders, own, acked, self.progress);
+        let sending = async {
+            match changed {
+                Ok(keys) => self.send_keys(keys).await?,
+                Err(_) => self.send_slots(slots).await?,
+            }
+            self.close().await
+        };
         tokio::select! {
-            sent = self.send_slots(slots) => sent,
+            sent = sending => sent,
             never = renewing => match never {},
         }
     }
 
-    /// Sends what differs in `slots`, and closes the full sync.
+    /// Sends what differs in `slots`.
     async fn send_slots(&mut self, slots: SlotRange) -> Result<(), SendError> {
         let mut done = 0;
         for part in self.parts(slots) {
@@ -376,14 +406,22 @@ impl Sending<'_> {
             while let Some(at) = next {
                 let here = at.slot.0.saturating_sub(part.first.0);
                 let share = f64::from(done + here) / f64::from(slots.last.0 - slots.first.0 + 1);
-                self.progress.send_modify(|now| {
-                    now.done = share;
-                    now.total_bytes = (share > 0.0).then(|| (now.bytes as f64 / share) as u64);
-                });
+                self.report_share(share);
                 next = self.step(SlotRange { first: at.slot, last: part.last }, at.from).await?;
             }
             done += part.last.0 - part.first.0 + 1;
         }
+        Ok(())
+    }
+
+    fn report_share(&self, done: f64) {
+        self.progress.send_modify(|now| {
+            now.done = done;
+            now.total_bytes = (done > 0.0).then(|| (now.bytes as f64 / done) as u64);
+        });
+    }
+
+    async fn close(&mut self) -> Result<(), SendError> {
         self.wait_for_window(0).await?;
         match self.ask(FullSyncMessage::Close).await? {
             FullSyncMessage::Closed => Ok(()),
@@ -415,10 +453,15 @@ impl Sending<'_> {
                 SourceAnswer::States(states) => states,
                 other => return Err(unexpected(other)),
             };
+        self.send_different(states).await.map(|()| next)
+    }
+
+    /// Sends the rows of the ranges whose digests differ at the peer.
+    async fn send_different(&mut self, states: Vec<RangeDigest>) -> Result<(), SendError> {
         let (mut absent, mut different) = self.compare(states).await?;
         if !self.rejoining {
             absent.extend(self.wanted_keys(&different).await?);
-            return self.rows(absent, false).await.map(|()| next);
+            return self.rows(absent, false).await;
         }
         // Only a whole range shows a rejoining peer which of its rows must go. Most ranges that
         // differ just lack some writes, and are equal once they have them.
@@ -433,7 +476,7 @@ impl Sending<'_> {
             different = [remaining, rest].concat();
         }
         absent.extend(different.into_iter().map(|state| Wanted::all(state.stretch)));
-        self.rows(absent, true).await.map(|()| next)
+        self.rows(absent, true).await
     }
 
     /// The ranges in which the peer has nothing, and those in which it has other rows.

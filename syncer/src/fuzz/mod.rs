@@ -33,7 +33,7 @@ pub fn fuzzer() -> Result<Fuzzer, Finding> {
 
 /// Like [`fuzzer`], with additional targets from crates that the syncer does not use.
 pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
-    let mut all = vec![messages(), batches(), packed_batches(), full_syncs(), audits()];
+    let mut all = vec![messages(), batches(), packed_batches(), full_syncs(), changes(), audits()];
     all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
     Fuzzer::new(all)
@@ -177,6 +177,17 @@ fn full_syncs() -> Target {
         FullSyncMessage::Closed,
     ];
     target("merge message", all.into_iter().map(Message::FullSync).collect())
+}
+
+fn changes() -> Target {
+    let (basis, query, page) = sample::changes();
+    let all = [
+        FullSyncMessage::AskBases,
+        FullSyncMessage::Bases(vec![basis]),
+        FullSyncMessage::AskPage(query),
+        FullSyncMessage::Page(Some(page)),
+    ];
+    target("changes message", all.map(Message::FullSync).into())
 }
 
 fn audits() -> Target {

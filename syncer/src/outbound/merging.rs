@@ -12,6 +12,7 @@ use crate::full_sync::{FullSyncError, FullSyncRequest};
 use crate::link::dial::Link;
 use crate::outbound::shipper::Event;
 use crate::route::{FullSyncPermits, Route, permits};
+use flotilla_base::backoff::Backoff;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 use futures::future::BoxFuture;
@@ -22,9 +23,10 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinHandle;
 
 /// How often a queued full sync checks for a free permit.
-const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a failed full sync, which gives the cause time to clear.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The pauses after failed full syncs, which give the cause time to clear. After a fence the first
+/// attempt is usually too early, and a new home waits for the next.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 
 /// Runs one full sync of a group over a link, then records the completed request in the group.
 pub type FullSyncRunner = Arc<
@@ -99,6 +101,7 @@ pub struct FullSyncScheduler {
     running: Option<RunningSync>,
     progress: watch::Receiver<FullSyncProgress>,
     retry_at: Instant,
+    retry_pauses: Backoff,
     /// The number of the latest operator request.
     requested: u64,
     /// The request that was the latest when the running full sync started.
@@ -126,6 +129,7 @@ impl FullSyncScheduler {
             running: None,
             progress,
             retry_at: Instant::now(),
+            retry_pauses: RETRY_PAUSES,
             requested,
             running_request: done,
             done,
@@ -234,7 +238,8 @@ impl FullSyncScheduler {
         let (reporter, progress) = watch::channel(FullSyncProgress::default());
         self.progress = progress;
         self.running_request = self.requested;
-        let order = FullSyncRequest { after, had_ms, request: self.running_request };
+        let order =
+            FullSyncRequest { after, had_ms, request: self.running_request, done: self.done };
         let task = tokio::spawn((self.full_syncs.runner)(route, link, order, reporter));
         let counted = Counted::by(&self.full_syncs.running);
         self.running = Some(RunningSync { task, _counted: counted, _permit: permit });
@@ -251,8 +256,9 @@ impl FullSyncScheduler {
             Ok(()) => {
                 (self.needed, self.ended) = (false, true);
                 self.done = self.running_request;
+                self.retry_pauses.reset();
             }
-            Err(_) => self.retry_at = Instant::now() + RETRY_PAUSE,
+            Err(_) => self.retry_at = Instant::now() + self.retry_pauses.next_pause(),
         }
         ended
     }

@@ -7,6 +7,7 @@
 
 use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
+use crate::full_sync::scope::KnownRequests;
 use crate::full_sync::{FullSyncError, pin, send};
 use crate::learner::backpressure::{AppendThrottle, BacklogCounter};
 use crate::learner::following::Following;
@@ -25,6 +26,7 @@ use crate::route::{Peer, Route};
 use crate::wire::Shape;
 use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
+use flotilla_net::pd_client::PdClient;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
@@ -63,6 +65,8 @@ pub struct Context {
     /// This cluster, at its current incarnation.
     pub own: Origin,
     pub leaders: Leaders,
+    pub pd: PdClient,
+    pub full_sync_requests: KnownRequests,
     /// The learners of this process.
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
@@ -217,6 +221,7 @@ impl Drop for Guard {
 /// Runs full syncs. A peer that is joining or rejoining first waits until the mesh is complete.
 fn runner(context: &Context) -> FullSyncRunner {
     let (leaders, peers) = (context.leaders.clone(), Arc::clone(&context.peers));
+    let (pd, requests) = (context.pd.clone(), context.full_sync_requests.clone());
     Arc::new(move |route, link, order, progress| {
         let is_returning =
             |peer: &PeerCluster| peer.id == route.peer && peer.standing == Standing::Returning;
@@ -226,7 +231,11 @@ fn runner(context: &Context) -> FullSyncRunner {
         {
             return Box::pin(std::future::ready(Err(FullSyncError::local(reason))));
         }
-        Box::pin(send::run(route, link, leaders.clone(), order, progress))
+        let (leaders, pd, requests) = (leaders.clone(), pd.clone(), requests.clone());
+        Box::pin(async move {
+            let all_rows = requests.need_all_rows(&pd, route.peer, order).await;
+            send::run(route, link, leaders, order, all_rows, progress).await
+        })
     })
 }
 

@@ -18,6 +18,7 @@ mod ready;
 pub mod settings;
 
 use crate::audit::Audits;
+use crate::full_sync::scope::KnownRequests;
 use crate::inbound::Budget;
 use crate::link::accept::{self, Host};
 use crate::link::bandwidth::Limiter;
@@ -85,6 +86,7 @@ struct Shared {
     /// Memory of the receiving side.
     budget: Budget,
     audits: Audits,
+    full_sync_requests: KnownRequests,
     endpoint: Endpoint,
     config: Config,
     options: Options,
@@ -160,6 +162,7 @@ impl Syncer {
             throttles,
             budget: Budget::new(usize::try_from(config.memory).unwrap_or(usize::MAX)),
             audits: Audits::new(config.audit_every),
+            full_sync_requests: KnownRequests::default(),
             endpoint,
             config,
             options,
@@ -465,6 +468,8 @@ impl Shared {
             throttles: Arc::clone(&self.throttles),
             runtime: self.raft.clone(),
             audits: self.audits.clone(),
+            pd: self.pd.clone(),
+            full_sync_requests: self.full_sync_requests.clone(),
             peers: Arc::clone(&self.peers),
         };
         let (link_views, assignment) = (LinkViews::default(), task.assignment.clone());

@@ -75,6 +75,8 @@ pub struct SimGroup {
     pub observed: Vec<EvaluatedWork>,
     /// How far its clock is off, in milliseconds.
     pub offset_ms: i64,
+    /// For each full sync into it that compared only changed keys, a differing row that it left out.
+    pub partial_syncs: Vec<Option<keys::RowKey>>,
     term: u64,
     flying: VecDeque<Proposal>,
 }
@@ -101,6 +103,7 @@ impl SimGroup {
             log: vec![blank],
             observed: Vec::new(),
             offset_ms: 0,
+            partial_syncs: Vec::new(),
             term: 1,
             flying: VecDeque::new(),
         }

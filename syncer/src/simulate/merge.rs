@@ -1,18 +1,21 @@
 //! Simulated full syncs: the rows of a snapshot, from the leader or a lagging replica, are merged
 //! chunk by chunk into one target group while everything else continues.
 
+use super::changes::{Side, unlisted_difference};
 use super::commands::KEYS;
 use super::group::{Replica, SimGroup};
 use super::rng::SimRng;
 use flotilla_group::leader::{LeaderClock, Work};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::replica::export;
-use flotilla_group::sync::full::compare::{self, RangeKeys, Step, Wanted};
+use flotilla_group::sync::full::changes::ChangedKeys;
+use flotilla_group::sync::full::compare::{self, RangeDigest, RangeKeys, Step, Wanted};
 use flotilla_group::sync::full::import_request::{
     ImportResult, StateRequest, StateStep, SyncSnapshotMeta,
 };
 use flotilla_model::full_state::{self, RangeRows, Resume, RowRange, Units};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
@@ -36,6 +39,10 @@ pub struct FullSync {
     phase: Phase,
     /// Whether digests are compared, so that equal keys are skipped.
     compares: bool,
+    /// The sender, if the full sync has yet to look for the changed keys.
+    sender: Option<Side>,
+    /// The keys to compare, or `None` for all.
+    changed: Option<ChangedKeys>,
     left: Remaining,
     /// The chunks sent so far, from which late duplicates are drawn.
     sent: Vec<StateRequest>,
@@ -95,12 +102,39 @@ impl FullSync {
             id,
             phase: Phase::Open,
             compares: rng.chance(50),
+            sender: None,
+            changed: None,
             left: Remaining { slots: slots_in_use(slots), wanted: Vec::new() },
             sent: Vec::new(),
             answer: None,
             rejoining: false,
             closed: false,
         })
+    }
+
+    /// Compares only the changed keys where that is possible, unless `all_rows` is set. Every fourth
+    /// full sync stands for one whose logs are too short.
+    pub fn with_scope(mut self, source: &SimGroup, all_rows: bool) -> FullSync {
+        let is_supported = source.leader.policy.shipped_level >= FormatLevel::FIVE;
+        if is_supported && !all_rows && !self.id.is_multiple_of(4) {
+            self.sender = Side::new(&source.context, &self.state, &source.log);
+        }
+        self
+    }
+
+    fn changed_keys(&self, sender: &Side, target: &mut SimGroup) -> Option<ChangedKeys> {
+        let receiver = Side::new(&target.context, &target.state, &target.log)?;
+        let slots = self.snapshot.slots.common(&target.context.slots)?;
+        let (ours, theirs) = (&self.state.rows, &target.state.rows);
+        let mut keys = sender.add_keys(&receiver, ChangedKeys::default())?;
+        let mut missed = None;
+        if self.rejoining {
+            keys = receiver.add_keys(sender, keys)?;
+            missed = unlisted_difference((theirs, ours), slots, &keys);
+        }
+        missed = missed.or_else(|| unlisted_difference((ours, theirs), slots, &keys));
+        target.partial_syncs.push(missed);
+        Some(keys)
     }
 
     /// Whether the source replica would grant this snapshot to `peer` at this mesh version.
@@ -164,6 +198,9 @@ impl FullSync {
         let (step, phase) = match self.phase {
             Phase::Open => (StateStep::Open(self.snapshot.clone()), Phase::Rows),
             Phase::Rows => {
+                if let Some(sender) = self.sender.take() {
+                    self.changed = self.changed_keys(&sender, target);
+                }
                 let rows = self.rows(&mut left, target, rng);
                 let phase = if left.is_empty() { Phase::Close } else { Phase::Rows };
                 ranges = rows.iter().map(|one| one.stretch.clone()).collect();
@@ -226,23 +263,15 @@ impl FullSync {
     fn find_wanted(&self, slots: Vec<Slot>, target: &SimGroup, rng: &mut SimRng) -> Vec<Wanted> {
         let readable = "rows in memory can be read";
         let (theirs, ours) = (&self.state.rows, &target.state.rows);
-        let of = |slot: Slot| SlotRange { first: slot, last: slot };
         let (stretch_rows, rows) = (1 + rng.roll(4) as u64, 1 + rng.roll(8) as u64);
         let step = Step { stretch_rows, rows, ..Step::USUAL };
         let mut wanted = Vec::new();
         for slot in slots.into_iter().rev() {
-            if !self.compares {
+            if !self.compares && self.changed.is_none() {
                 wanted.push(Wanted::all(RowRange::of_slot(slot)));
                 continue;
             }
-            let (mut from, mut states) = (None, Vec::new());
-            loop {
-                let page = compare::states(theirs, of(slot), from, self.rejoining, &step);
-                let page = page.expect(readable);
-                states.extend(page.states);
-                let Some(next) = page.next else { break };
-                from = next.from;
-            }
+            let states = self.digests(slot, &step).expect(readable);
             for different in compare::differing(ours, &states).expect(readable) {
                 let stretch = states[different.at].stretch.clone();
                 if different.empty || self.rejoining {
@@ -257,6 +286,28 @@ impl FullSync {
         }
         wanted.reverse();
         wanted
+    }
+
+    /// The digests of the rows to compare in a slot.
+    fn digests(&self, slot: Slot, step: &Step) -> std::io::Result<Vec<RangeDigest>> {
+        let (rows, mut states) = (&self.state.rows, Vec::new());
+        if let Some(changed) = &self.changed {
+            let mut ranges = changed.clone().take_step();
+            ranges.retain(|range| range.slot == slot);
+            while !ranges.is_empty() {
+                let (some, rest) = compare::states_of(rows, &ranges, step)?;
+                states.extend(some);
+                ranges = rest;
+            }
+            return Ok(states);
+        }
+        let (slots, mut from) = (SlotRange { first: slot, last: slot }, None);
+        loop {
+            let page = compare::states(rows, slots, from, self.rejoining, step)?;
+            states.extend(page.states);
+            let Some(next) = page.next else { return Ok(states) };
+            from = next.from;
+        }
     }
 
     /// A chunk that was sent long ago arrives once more.

@@ -68,6 +68,8 @@ pub(super) struct Mesh {
     moving: Option<Transition>,
     /// Whether a rejoining cluster may be fenced again before its rejoin completes.
     refences: bool,
+    /// Whether every full sync compares all rows.
+    pub(super) compares_all: bool,
     /// The links that carry nothing, as (sender, receiver).
     blocked: BTreeSet<(usize, usize)>,
     /// The number of fences in this history.
@@ -83,6 +85,7 @@ impl Mesh {
             status: vec![PeerStatus::Live; clusters],
             moving: None,
             refences,
+            compares_all: false,
             blocked: BTreeSet::new(),
             fences: 0,
             unseen: Vec::new(),
@@ -233,7 +236,10 @@ impl World {
         let live = self.mesh.live();
         let pairs = self.pairs(&live, &live);
         self.enter(live[0], Phase::Levelling, pairs);
-        self.end_moves().map(|_| ())
+        let before = std::mem::replace(&mut self.mesh.compares_all, true);
+        let ended = self.end_moves().map(|_| ());
+        self.mesh.compares_all = before;
+        ended
     }
 
     pub(super) fn begin_fence(&mut self, cluster: usize) {
@@ -445,7 +451,8 @@ impl World {
             // incarnation.
             let (peer, mesh) = (origin(to.0).cluster, self.mesh.version);
             let given = |merge: &FullSync| merge.is_given(source, peer, mesh);
-            moving.merge = cut.filter(given).map(|merge| ((from, to), merge));
+            let cut = cut.filter(given).map(|it| it.with_scope(source, self.mesh.compares_all));
+            moving.merge = cut.map(|merge| ((from, to), merge));
         }
         if let Some((pair, mut merge)) = moving.merge.take() {
             let (from, to) = pair;

@@ -57,6 +57,8 @@ mod consumers;
 
 mod counters;
 
+mod changes;
+
 mod dead;
 
 mod rng;

@@ -21,6 +21,9 @@ fn whatever_happens_clusters_converge_and_clean_up() {
 #[test]
 fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
     for seed in [67_129, 75_330] {
+        let mut world = World::at_some_level(seed, false);
+        world.mesh.compares_all = true;
+        history(&mut world, None).unwrap();
         if run(seed, None).is_err() {
             let (trace, end) = trace(seed, None);
             panic!("seed {seed}:\n{}\n{:?}", trace.join("\n"), end);

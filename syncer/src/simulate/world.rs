@@ -440,7 +440,7 @@ impl World {
         self.ids += 1;
         let source = &self.clusters[from.0][from.1];
         if let Some(merge) = FullSync::start(source, target, slots, self.ids, &mut self.rng) {
-            self.full_syncs.push(merge);
+            self.full_syncs.push(merge.with_scope(source, self.mesh.compares_all));
             self.log(|| format!("snapshots {from:?} for {target:?}"));
         }
     }

@@ -4,6 +4,7 @@
 use crate::wire::{Shape, put_body, take_body};
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_group::messages::sync::TEXT_BYTES_MAX;
+use flotilla_group::sync::full::changes::{Basis, Page, Query};
 use flotilla_group::sync::full::compare::{Different, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::full::export_request::{
     put_different, put_keys, put_rows, put_states, put_wanted, take_different, take_keys,
@@ -12,6 +13,7 @@ use flotilla_group::sync::full::export_request::{
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_model::full_state::RangeRows;
 use flotilla_topology::ids::LogId;
+use flotilla_topology::slot::SLOT_COUNT;
 
 type Decoded<T> = Result<T, DecodeError>;
 
@@ -40,6 +42,14 @@ pub enum FullSyncMessage {
         /// The target's cursor.
         cursor: LogId,
     },
+    /// Asks which writes the target groups have. Answered by `Bases`.
+    AskBases,
+    /// The basis of each target group, or none at all if one has none.
+    Bases(Vec<Basis>),
+    /// Asks for the keys in a part of a target group's log. Answered by `Page`.
+    AskPage(Query),
+    /// `None` if the log cannot name the keys.
+    Page(Option<Page>),
     /// Digests of row ranges, in order. Answered by `Different`.
     States(Vec<RangeDigest>),
     /// The ranges whose digests differ at the receiver.
@@ -68,7 +78,7 @@ pub enum FullSyncMessage {
 const OPEN_PLAIN: u8 = 1;
 const OPEN_WITH_SHAPE: u8 = 13;
 
-wire! { enum FullSyncMessage, "a full-sync message kind (1 to 14)" {
+wire! { enum FullSyncMessage, "a full-sync message kind (1 to 18)" {
     2 => Opened { rejoining },
     3 => Older { cursor },
     4 => States(states: with(put_states, take_states)),
@@ -81,6 +91,10 @@ wire! { enum FullSyncMessage, "a full-sync message kind (1 to 14)" {
     11 => Close,
     12 => Closed,
     14 => KeyRows(rows: with(put_rows_body, take_rows_body)),
+    15 => AskBases,
+    16 => Bases(bases: list(SLOT_COUNT as usize, 1)),
+    17 => AskPage(query),
+    18 => Page(page),
 } irregular {
     OPEN_PLAIN | OPEN_WITH_SHAPE => Open { namespace, id, cut, shape } with(put_open, take_open),
 }}

@@ -47,7 +47,7 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
 /// Newest wire version that this code reads. Each frame has the lowest version that can express it.
-pub const LINK_VERSION: u8 = 5;
+pub const LINK_VERSION: u8 = 6;
 /// The version that added history checks and progress reports. Older peers are sent neither.
 pub const HISTORY_VERSION: u8 = 3;
 /// The version that added [`Message::MeshApplied`].
@@ -60,6 +60,8 @@ pub const MARKS_VERSION: u8 = 4;
 pub const PACKED_VERSION: u8 = 4;
 /// The version that added [`Message::Homes`], [`Message::After`] and single keys in a rejoin.
 pub const HOMES_VERSION: u8 = 5;
+/// The version that added the search for changed keys to a full sync.
+pub const CHANGES_VERSION: u8 = 6;
 /// The most namespaces in [`Message::Homes`]: more than a cluster can have.
 const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
@@ -368,6 +370,12 @@ impl Message {
             | Message::Homes(_)
             | Message::After { .. }
             | Message::FullSync(FullSyncMessage::KeyRows(_)) => HOMES_VERSION,
+            Message::FullSync(
+                FullSyncMessage::AskBases
+                | FullSyncMessage::Bases(_)
+                | FullSyncMessage::AskPage(_)
+                | FullSyncMessage::Page(_),
+            ) => CHANGES_VERSION,
             _ => 1,
         };
         frame(version, |out| self.put(out))

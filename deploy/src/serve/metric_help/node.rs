@@ -355,6 +355,11 @@ const REPLICATION_BETWEEN_CLUSTERS: &[Metric] = &[
         "Effects from other clusters that this node merged as leader.",
     ),
     counter(
+        "flotilla_merge_scanned_rows_total",
+        "",
+        "Rows read to compare or send them in full syncs, and to find cut-off writes.",
+    ),
+    counter(
         "flotilla_merge_losers_total",
         "`kind`: `register`, `expiry`, `type`, `floor`, `replaced`",
         "Writes that lost a conflict. [Merge rules](../concepts/merge-rules.md#conflicts) \

@@ -18,6 +18,7 @@ use crate::messages::ticket::Ticket;
 use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
 use crate::replica::transfer::{decode_applied, encode_applied};
 use crate::sync::cursor::Cursor;
+use crate::sync::full::changes::{ChangesAnswer, ChangesRequest};
 use crate::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, States, Wanted};
 use crate::sync::full::export_request::{SourceAnswer, SourceRequest};
 use crate::sync::full::import_request::{ImportResult, OpenFullSync, StateRequest, StateStep};
@@ -43,6 +44,7 @@ pub(crate) fn targets() -> Vec<Target> {
     let mut all = kept();
     all.extend(remote());
     all.extend(state());
+    all.extend(changes());
     all.extend(digests());
     all.extend(commands());
     all.extend(waits());
@@ -216,6 +218,24 @@ fn state() -> Vec<Target> {
             SourceRequest::encode,
         ),
         answers("source answer", source_answers()),
+    ]
+}
+
+fn changes() -> [Target; 2] {
+    let (basis, query, page) = sample::changes();
+    let requests = vec![
+        ChangesRequest::Basis { group: GROUP, cut: Some(5) },
+        ChangesRequest::Page { query, cut: None },
+        ChangesRequest::Digests { cut: 5, ranges: sample::stretches().into() },
+    ];
+    let replies = vec![
+        ChangesAnswer::Basis(Some(basis)),
+        ChangesAnswer::Page(Some(page)),
+        ChangesAnswer::Digests { states: states(), rest: sample::stretches().into() },
+    ];
+    [
+        Target::new("changes request", requests, ChangesRequest::decode, ChangesRequest::encode),
+        answers("changes answer", replies),
     ]
 }
 

@@ -3,8 +3,10 @@
 use crate::inspect::digest::look::{Cell, Cells, DigestSample};
 use crate::messages::sync::Vector;
 use crate::messages::token::WriteMark;
+use crate::sync::full::changes::{Basis, Page, Query};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::Statement;
+use crate::sync::rollback_detection::Gap;
 use bytes::Bytes;
 use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::chunks::{self, Role, Version};
@@ -231,4 +233,23 @@ pub fn statement() -> Statement {
 /// The mark of a group's writes.
 pub fn mark() -> WriteMark {
     WriteMark { group: cut().group, slots: cut().slots, history: Hlc(7), written: Hlc(9) }
+}
+
+/// What a group has, a part of its log, and the keys in that part.
+pub fn changes() -> (Basis, Query, Page) {
+    let SyncSnapshotMeta { origin, group, slots, heard, .. } = cut();
+    let gaps = vec![Gap { after: Hlc(1), before: Hlc(2) }];
+    let basis = Basis {
+        origin,
+        group,
+        slots,
+        applied: 300,
+        stored_bytes: 7,
+        heard,
+        counting: [ClusterId(3)].into(),
+        cold_starts: gaps.clone(),
+        undone: gaps,
+    };
+    let query = Query { group, slots, since: Hlc(9), after: Some(5), upto: 300, bytes_left: 7 };
+    (basis, query, Page { keys: vec![(SLOT, "k".into())], last: 300, read_bytes: 7 })
 }

@@ -18,6 +18,7 @@ use crate::context::GroupContext;
 use crate::proposer::gc_horizon;
 use crate::replica::Group;
 use crate::sync::cursor::{self, version_vector};
+use crate::sync::full::changes::{Basis, ChangesAnswer};
 use crate::sync::full::compare::{self, RangeKeys, Step, Wanted};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, LocalRow};
@@ -25,15 +26,17 @@ use crate::sync::incarnation::IncarnationState;
 use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::history_at;
+use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_model::full_state::{RangeRows, RowRange, Units, encode_effect};
-use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_model::view::{Overlay, RowIter, Rows, View};
 use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -48,8 +51,28 @@ pub const ROWS_BYTES_MAX: usize = 512 << 10;
 /// Maximum number of rows that are scanned for one answer.
 const SCAN_ROWS_MAX: usize = 1 << 16;
 
+/// Frozen rows, whose scans count towards a metric.
+struct CountedRows(FrozenRows, metrics::Counter);
+
+impl CountedRows {
+    fn new(rows: FrozenRows) -> CountedRows {
+        CountedRows(rows, metrics::counter!("flotilla_merge_scanned_rows_total"))
+    }
+}
+
+impl Rows for CountedRows {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+        self.0.get(key)
+    }
+
+    fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
+        Box::new(self.0.scan(range, reverse).inspect(|_| self.1.increment(1)))
+    }
+}
+
 struct KeptSnapshot {
-    rows: Arc<FrozenRows>,
+    rows: Arc<CountedRows>,
+    basis: Option<Basis>,
     now_ms: u64,
     used: Instant,
 }
@@ -118,6 +141,7 @@ impl SyncSnapshots {
             *group.snapshot_refused.lock() = Some(Instant::now());
             return Err(flotilla_topology::refusal::installing());
         }
+        let basis = basis_at(group, &meta, &rows)?;
         self.drop_idle();
         let mut kept = self.kept.lock();
         if kept.len() >= SNAPSHOTS_MAX {
@@ -126,14 +150,14 @@ impl SyncSnapshots {
         // The id includes the time, so that it differs from the ids issued before a restart.
         let cut = flotilla_base::clock::wall_ms() << 20
             | self.next.fetch_add(1, Ordering::Relaxed) & 0xF_FFFF;
-        let now_ms = meta.clock.ms();
-        kept.insert(cut, KeptSnapshot { rows: Arc::new(rows), now_ms, used: Instant::now() });
+        let (rows, now_ms) = (Arc::new(CountedRows::new(rows)), meta.clock.ms());
+        kept.insert(cut, KeptSnapshot { rows, basis, now_ms, used: Instant::now() });
         Ok(SourceAnswer::Cut { cut, state })
     }
 
     /// Reads from a sync snapshot. Blocks on the disk.
     pub fn read(&self, request: &SourceRequest) -> Result<SourceAnswer, SourceRefusal> {
-        check(request)?;
+        check(request.stretches())?;
         let answer = match request {
             SourceRequest::States { cut, slots, from, all } => {
                 let (rows, _) = self.kept(*cut)?;
@@ -157,13 +181,46 @@ impl SyncSnapshots {
         answer.map_err(|error| unreadable(&error))
     }
 
-    fn kept(&self, cut: u64) -> Result<(Arc<FrozenRows>, u64), SourceRefusal> {
+    /// The basis of a sync snapshot. This counts as a read of it.
+    pub fn basis(&self, cut: u64) -> Result<Option<Basis>, SourceRefusal> {
+        self.with_kept(cut, |kept| kept.basis.clone())
+    }
+
+    /// Computes one step's state digests of row ranges in a sync snapshot. Blocks on the disk.
+    pub fn digests(&self, cut: u64, ranges: &[RowRange]) -> Result<ChangesAnswer, SourceRefusal> {
+        check(ranges)?;
+        let step = compare::states_of(self.kept(cut)?.0.as_ref(), ranges, &Step::USUAL);
+        let (states, rest) = step.map_err(|error| unreadable(&error))?;
+        Ok(ChangesAnswer::Digests { states, rest })
+    }
+
+    fn kept(&self, cut: u64) -> Result<(Arc<CountedRows>, u64), SourceRefusal> {
+        self.with_kept(cut, |kept| (Arc::clone(&kept.rows), kept.now_ms))
+    }
+
+    fn with_kept<T>(&self, cut: u64, read: fn(&KeptSnapshot) -> T) -> Result<T, SourceRefusal> {
         let mut kept = self.kept.lock();
         let kept =
             kept.get_mut(&cut).ok_or("this sync snapshot has been released: take a new one")?;
         kept.used = Instant::now();
-        Ok((Arc::clone(&kept.rows), kept.now_ms))
+        Ok(read(kept))
     }
+}
+
+/// The basis of a group's applied state. Blocks on the disk.
+pub fn basis(group: &Group) -> Result<Option<Basis>, SourceRefusal> {
+    let frozen = FrozenRows::of_group(group.engine(), group.context.group);
+    let (rows, meta) = frozen.map_err(|error| unreadable(&error))?;
+    basis_at(group, &meta, &rows)
+}
+
+fn basis_at(
+    group: &Group,
+    meta: &GroupMeta,
+    rows: &dyn Rows,
+) -> Result<Option<Basis>, SourceRefusal> {
+    let stored_bytes = group.engine().tablet_bytes(meta.tablet);
+    Basis::read(&group.context, meta, rows, stored_bytes).map_err(|error| unreadable(&error))
 }
 
 /// The reason to refuse `peer` a sync snapshot of these rows, if there is one. `mesh` is the
@@ -233,8 +290,8 @@ pub fn snapshot_meta(
 }
 
 /// Refuses a request with a malformed row range.
-fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
-    match request.stretches().into_iter().find(|stretch| !stretch.is_sound()) {
+fn check<'a>(ranges: impl IntoIterator<Item = &'a RowRange>) -> Result<(), SourceRefusal> {
+    match ranges.into_iter().find(|stretch| !stretch.is_sound()) {
         Some(stretch) => Err(format!("a row range has bounds outside its slot {}", stretch.slot)),
         None => Ok(()),
     }
@@ -242,7 +299,7 @@ fn check(request: &SourceRequest) -> Result<(), SourceRefusal> {
 
 /// The key digests of as many leading row ranges as fit into an answer, and of at least one. The
 /// limit is applied to rows, which also bounds the keys.
-fn read_keys(rows: &FrozenRows, stretches: &[RowRange]) -> io::Result<Vec<RangeKeys>> {
+fn read_keys(rows: &CountedRows, stretches: &[RowRange]) -> io::Result<Vec<RangeKeys>> {
     let (mut result, mut left) = (Vec::new(), KEYS_MAX as u64);
     for stretch in stretches {
         match compare::key_states(rows, stretch, &mut left)? {
@@ -257,7 +314,7 @@ fn read_keys(rows: &FrozenRows, stretches: &[RowRange]) -> io::Result<Vec<RangeK
 }
 
 /// Reads the wanted rows in order, until the answer is full.
-fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<RangeRows>> {
+fn read_rows(rows: &CountedRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Vec<RangeRows>> {
     let (mut result, mut scanned, mut count, mut bytes) = (Vec::new(), 0, 0, 0);
     for want in wanted.iter().take(PARTS_MAX) {
         let (mut stretch, mut effects) = (want.stretch.clone(), Vec::new());
@@ -282,9 +339,9 @@ fn read_rows(rows: &FrozenRows, wanted: &[Wanted], now_ms: u64) -> io::Result<Ve
 
 /// Compares with a target's applied state. Blocks on the disk.
 pub fn compare(group: &Group, request: &SourceRequest) -> Result<SourceAnswer, SourceRefusal> {
-    check(request)?;
+    check(request.stretches())?;
     let frozen = FrozenRows::of_group(group.engine(), group.context.group);
-    let (rows, _) = frozen.map_err(|error| unreadable(&error))?;
+    let rows = CountedRows::new(frozen.map_err(|error| unreadable(&error))?.0);
     let answer = match request {
         SourceRequest::CompareStates { states, .. } => {
             compare::differing(&rows, states).map(SourceAnswer::Different)

@@ -71,6 +71,9 @@ pub const NOTICE: u16 = 41;
 /// Ask a leader for the progress of its group's anti-entropy checks. Needs format level 4.
 pub const AUDIT_CHECKPOINTS: u16 = 44;
 
+/// Ask a replica for the keys in which another copy can differ. Needs format level 5.
+pub const CHANGES: u16 = 45;
+
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;
 

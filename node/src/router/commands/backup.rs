@@ -21,7 +21,7 @@ use flotilla_model::keys;
 use flotilla_model::view::Rows;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_raft::log::{Log, LogStore};
+use flotilla_raft::log::{GroupLog, Log, LogStore};
 use flotilla_topology::api::RewindStart;
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::policy::FormatLevel;
@@ -69,6 +69,10 @@ struct Stores {
 }
 
 impl Backups {
+    pub(crate) fn log_of(&self, group: GroupId) -> io::Result<GroupLog> {
+        self.store(|stores| &stores.logs)?.group(group).map_err(io::Error::other)
+    }
+
     /// Starts serving from these stores.
     pub(crate) fn attach(&self, engine: &Arc<Engine>, logs: &Arc<LogStore>, standalone: bool) {
         let (engine, logs) = (Arc::downgrade(engine), Arc::downgrade(logs));
@@ -159,8 +163,7 @@ impl Backups {
         if hold.as_ref().is_some_and(|hold| hold.export) && group.applied().backup.loading {
             return Ok(Answer::Refused(unfinished::restore()));
         }
-        let log = self.store(|stores| &stores.logs)?.group(group.context.group);
-        let log = log.map_err(io::Error::other)?;
+        let log = self.log_of(group.context.group)?;
         if hold.is_none() || after.index > applied || !contains(&log, after).await? {
             return Ok(Answer::Gone);
         }

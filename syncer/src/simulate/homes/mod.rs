@@ -9,6 +9,7 @@
 //! * `cut_off_stays_out`: what a fenced home writes after another has opened reaches no other
 //!   cluster, nor does what a cluster writes after it has lost its state.
 //! * `last_copy_survives`: during its failback a cluster keeps every write that its peers have too.
+//! * `changes_are_listed`: a full sync of the changed keys leaves out no row that differs.
 //! * `stuck`, `converge`: in the end one home is open, and all clusters show the same data.
 
 mod accidents;
@@ -168,7 +169,15 @@ impl World {
         if self.rng.chance(30) {
             self.lose_rows()?;
         }
-        self.check_end()
+        self.check_end()?;
+        match self.partial_syncs().flatten().next() {
+            Some(row) => broken("changes_are_listed", format!("a full sync left out {row:?}")),
+            None => Ok(()),
+        }
+    }
+
+    fn partial_syncs(&self) -> impl Iterator<Item = &Option<keys::RowKey>> {
+        self.clusters.iter().flatten().flat_map(|group| &group.partial_syncs)
     }
 
     // ---- operators ----
@@ -484,9 +493,18 @@ mod tests {
 
     #[test]
     fn rewinds_survive_stale_snapshots_and_replaced_sources() {
+        let mut partial = 0;
         for seed in [805, 1202, 1369, 3443, 6220] {
-            assert!(run(seed, None, None).is_ok(), "seed {seed}");
+            let partial_syncs = [true, false].map(|compares_all| {
+                let mut world = World::with_homes(seed, false);
+                world.mesh.compares_all = compares_all;
+                assert!(world.home_history().is_ok(), "seed {seed}");
+                world.partial_syncs().count()
+            });
+            assert_eq!(partial_syncs[0], 0);
+            partial += partial_syncs[1];
         }
+        assert!(partial >= 10, "only {partial} full syncs compared the changed keys");
     }
 
     #[test]

@@ -104,6 +104,9 @@ struct RangeDigester {
     now: RangeDigest,
     /// Whether empty ranges are reported too.
     all: bool,
+    /// The rows of this step, and their size.
+    rows: u64,
+    bytes: usize,
 }
 
 impl RangeDigester {
@@ -112,6 +115,8 @@ impl RangeDigester {
             digests: Vec::new(),
             now: RangeDigest { stretch: first, sum: 0, rows: 0 },
             all,
+            rows: 0,
+            bytes: 0,
         }
     }
 
@@ -128,17 +133,32 @@ impl RangeDigester {
         }
     }
 
-    fn row(&mut self, slot: Slot, digest: u64) {
-        self.advance_to(slot);
-        self.now.sum = self.now.sum.wrapping_add(digest);
-        self.now.rows += 1;
+    /// Adds rows until the step is full, and returns whether it is. The current range then has the
+    /// rows that are left.
+    fn fill(&mut self, units: Units<'_>, step: &Step) -> io::Result<bool> {
+        for unit in units {
+            let unit = unit?;
+            let (digest, size) = row_digest(&unit.effect);
+            self.advance_to(unit.slot);
+            self.now.sum = self.now.sum.wrapping_add(digest);
+            self.now.rows += 1;
+            (self.rows, self.bytes) = (self.rows + 1, self.bytes + size);
+            let full = self.rows >= step.rows || self.bytes >= step.bytes;
+            if full || self.now.rows >= step.stretch_rows {
+                self.split(unit.next);
+            }
+            if full {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
-    /// Ends the current range at `place`, and starts another for the rest of its slot.
+    /// Ends the current range at `place`, and starts another for its rest.
     fn split(&mut self, place: Resume) {
         let slot = self.now.stretch.slot;
-        self.now.stretch.to = Some(place.clone());
-        self.begin(RowRange { slot, from: Some(place), to: None });
+        let to = self.now.stretch.to.replace(place.clone());
+        self.begin(RowRange { slot, from: Some(place), to });
     }
 
     fn end(mut self, last: Slot) -> Vec<RangeDigest> {
@@ -162,23 +182,31 @@ pub fn states(
     let first = RowRange { slot: slots.first, from, to: None };
     let begin = first.begin();
     let mut digester = RangeDigester::new(first, all);
-    let (mut scanned, mut bytes) = (0, 0);
-    for unit in Units::new(rows, within, &begin, 0) {
-        let unit = unit?;
-        let (digest, size) = row_digest(&unit.effect);
-        digester.row(unit.slot, digest);
-        (scanned, bytes) = (scanned + 1, bytes + size);
-        let full = scanned >= step.rows || bytes >= step.bytes;
-        if full || digester.now.rows >= step.stretch_rows {
-            digester.split(unit.next);
-        }
-        if full {
-            let RangeDigester { digests: states, now, .. } = digester;
-            return Ok(States { states, next: Some(now.stretch) });
-        }
+    if digester.fill(Units::new(rows, within, &begin, 0), step)? {
+        return Ok(States { states: digester.digests, next: Some(digester.now.stretch) });
     }
     let next = (last < slots.last).then(|| RowRange::of_slot(Slot(last.0 + 1)));
     Ok(States { states: digester.end(last), next })
+}
+
+/// Computes one step's state digests of these ranges, including empty ones. Also returns the ranges
+/// that are left.
+pub fn states_of(
+    rows: &dyn Rows,
+    ranges: &[RowRange],
+    step: &Step,
+) -> io::Result<(Vec<RangeDigest>, Vec<RowRange>)> {
+    let mut ranges = ranges.iter().cloned();
+    let Some(first) = ranges.next() else { return Ok((Vec::new(), Vec::new())) };
+    let mut digester = RangeDigester::new(first, true);
+    while !digester.fill(Units::of(rows, &digester.now.stretch, 0), step)? {
+        let Some(next) = ranges.next() else {
+            digester.digests.push(digester.now);
+            return Ok((digester.digests, Vec::new()));
+        };
+        digester.begin(next);
+    }
+    Ok((digester.digests, std::iter::once(digester.now.stretch).chain(ranges).collect()))
 }
 
 /// A row range whose digest differs at the target.

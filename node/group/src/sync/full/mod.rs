@@ -1,5 +1,6 @@
 //! Full sync: merges a snapshot of another cluster's group, for when its log cannot be used.
 
+pub mod changes;
 pub mod compare;
 pub mod export_request;
 pub(crate) mod import;

@@ -1,0 +1,152 @@
+//! Which writes a copy has, and since when it may have writes that another copy lacks.
+
+use super::Query;
+use crate::context::GroupContext;
+use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
+use crate::sync::home::LocalRow;
+use crate::sync::live_set::LiveSet;
+use crate::sync::rollback_detection::record::Record;
+use crate::sync::rollback_detection::{Gap, put_gaps, take_gaps};
+use crate::sync::{cursor, incomplete, reconcile};
+use flotilla_base::codec::wire;
+use flotilla_engine::meta::GroupMeta;
+use flotilla_eval::large_writes::is_installing;
+use flotilla_model::view::{Overlay, Rows, View};
+use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeSet;
+use std::io;
+
+/// A log is read up to this size plus that of the group's rows. Reading the rows is cheaper beyond.
+const LOG_BYTES_EXTRA: u64 = 64 << 20;
+
+/// The writes that a group has at one position of its log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Basis {
+    pub(crate) origin: Origin,
+    pub(crate) group: GroupId,
+    pub(crate) slots: SlotRange,
+    /// The index of the last applied entry.
+    pub(crate) applied: u64,
+    /// The approximate size of the rows.
+    pub(crate) stored_bytes: u64,
+    pub(crate) heard: Vec<SourceWatermark>,
+    /// The live clusters, and the fenced ones whose writes are not reconciled yet.
+    pub(crate) counting: BTreeSet<ClusterId>,
+    pub(crate) cold_starts: Vec<Gap>,
+    /// The group's own writes that rewinds have undone.
+    pub(crate) undone: Vec<Gap>,
+}
+
+wire! { struct Basis {
+    origin,
+    group,
+    slots,
+    applied: varint,
+    stored_bytes: varint,
+    heard: list(WATERMARKS_MAX, 1),
+    counting,
+    cold_starts: with(put_gaps, take_gaps),
+    undone: with(put_gaps, take_gaps),
+}}
+
+impl Basis {
+    /// `None` if the watermarks cover writes that the rows lack.
+    pub fn read(
+        context: &GroupContext,
+        meta: &GroupMeta,
+        rows: &dyn Rows,
+        stored_bytes: u64,
+    ) -> io::Result<Option<Basis>> {
+        let mut overlay = Overlay::new();
+        let view = View::new(rows, &mut overlay);
+        let Some(set) = LiveSet::read(&view)? else { return Ok(None) };
+        if incomplete::of_replica(&view, meta.clock)?.is_some() || is_installing(rows)? {
+            return Ok(None);
+        }
+        Ok(Some(Basis {
+            origin: context.origin,
+            group: context.group,
+            slots: context.slots,
+            applied: meta.applied.index,
+            stored_bytes,
+            heard: SourceWatermark::of(&cursor::read_view(&view)?),
+            counting: reconcile::counting(&view, context.slots, &set)?,
+            cold_starts: Record::read(&view)?.map_or(Vec::new(), |record| record.gaps),
+            undone: LocalRow::read(&view)?.undone,
+        }))
+    }
+
+    /// The part of this group's log with all writes that one of `others` may lack. They are the
+    /// groups of one cluster that share its slots. `None` if they may lack any write.
+    pub fn beyond(&self, others: &[Basis]) -> Option<Query> {
+        let first = others.iter().map(|other| other.slots.first).min()?;
+        let last = others.iter().map(|other| other.slots.last).max()?;
+        Some(Query {
+            group: self.group,
+            slots: self.slots.common(&SlotRange { first, last })?,
+            // `None` is the least.
+            since: others.iter().map(|other| self.ahead_since(other)).min()??,
+            after: None,
+            upto: self.applied,
+            bytes_left: self.stored_bytes.saturating_add(LOG_BYTES_EXTRA),
+        })
+    }
+
+    /// `other` has every write of this copy whose timestamp is lower than the result.
+    fn ahead_since(&self, other: &Basis) -> Option<Hlc> {
+        let slots = self.slots.common(&other.slots)?;
+        let mut since = other.watermark(self.origin, self.group)?;
+        let received = self.watermark(other.origin, other.group)?;
+        if self.has_lost(since) || other.has_lost(received) {
+            return None;
+        }
+        // A group has its own writes, except in these intervals.
+        let gaps = other.cold_starts.iter().chain(&other.undone);
+        since = gaps.filter(|gap| gap.before > received).map(|gap| gap.after).fold(since, Hlc::min);
+
+        let counting = &self.counting | &other.counting;
+        let mut thirds = counting.clone();
+        thirds.extend(self.heard.iter().map(|heard| heard.origin.cluster));
+        thirds.retain(|cluster| ![self.origin.cluster, other.origin.cluster].contains(cluster));
+        for third in thirds {
+            for source in self.current_sources(third, slots)? {
+                let theirs = other.watermark(source.origin, source.group)?;
+                // Full syncs bring writes above the watermark, so equal watermarks mean equal
+                // writes only after a reconciliation.
+                if counting.contains(&third) || theirs < source.closed.hlc {
+                    since = since.min(theirs);
+                }
+            }
+        }
+        Some(since)
+    }
+
+    /// Whether another copy's watermark of this group is from a history that the group has lost.
+    fn has_lost(&self, watermark: Hlc) -> bool {
+        self.cold_starts.iter().any(|gap| gap.contains(watermark))
+    }
+
+    /// The watermark of a group in this incarnation, or else in the last one before. That of a later
+    /// incarnation would also cover writes that were cut off.
+    fn watermark(&self, origin: Origin, group: GroupId) -> Option<Hlc> {
+        let known = self.heard.iter().filter(|it| {
+            (it.origin.cluster, it.group) == (origin.cluster, group) && it.origin <= origin
+        });
+        known.max_by_key(|it| it.origin).map(|it| it.closed.hlc)
+    }
+
+    /// The latest groups of a cluster that own these slots, or `None` if some slot has none.
+    fn current_sources(&self, of: ClusterId, slots: SlotRange) -> Option<Vec<&SourceWatermark>> {
+        let mut known = Vec::from_iter(self.heard.iter().filter(|it| it.origin.cluster == of));
+        known.sort_by_key(|it| std::cmp::Reverse((it.origin, it.group)));
+        let mut left = vec![slots];
+        known.retain(|source| {
+            let is_current = left.iter().any(|slots| slots.intersects(&source.slots));
+            left = left.iter().flat_map(|slots| slots.without(&source.slots)).collect();
+            is_current
+        });
+        left.is_empty().then_some(known)
+    }
+}
