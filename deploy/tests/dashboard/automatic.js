@@ -2,25 +2,57 @@
 
 const assert = require("node:assert/strict");
 const {
-  PHONE, assertFitsWidth, demo, eventually, flotilla, screenshot, shows, test,
+  PHONE, answer, assertFitsWidth, demo, eventually, flotilla, screenshot, set, shows, test,
 } = require("./browser.js");
 
+const DAY_MS = 86400000;
+
+async function afterTakeover(page, killedAt) {
+  const tookOver = /^east took over default from west at .*?([\d:]{8}), and accepts its writes/;
+  const [, time] = await shows(answer(page, "Writes"), tookOver);
+  const age = (Date.now() - Date.parse(`1970-01-01T${time}+09:00`)) % DAY_MS;
+  assert.ok(age < Date.now() - killedAt + 60000, `${time} is not in the browser's time zone`);
+  await eventually(() => set("east", "written", "alone"));
+  await shows(answer(page, "Data loss"), /lost no acknowledged write.* may be only in east/);
+  await shows(answer(page, "Next step"), /^Bring west back/);
+  assert.match(await page.locator("main").innerText(), /^\s*Writes\s/, "the answers come first");
+
+  const card = page.locator("#failover");
+  await shows(card, /home east Took over from west Another failover .* Lease held Votes 2 of 3/);
+  await shows(card, /Loss limit suspended the home writes alone now/);
+  await shows(page.locator(".stake").nth(1), /Its copy is out of date/);
+
+  const folded = page.locator("#consequences");
+  await shows(folded, /^\d+ problems? follows? from the state of the regions ?$/);
+  await eventually(async () => {
+    const unfolded = await page.locator("#problem-list > ul li").allInnerTexts();
+    assert.deepEqual(unfolded.filter((line) => !line.startsWith("east: note: ")), []);
+  });
+  await screenshot(page, "automatic-moved");
+  await folded.locator("summary").click();
+  await shows(folded, /east: .*west/);
+}
+
 test(async (open) => {
-  const page = await open();
+  const page = await open({ timezoneId: "Asia/Tokyo" });
   await shows(page.locator(".stake").first(), /If east is lost now/);
   assert.ok(await page.locator("#failover-section").isHidden());
 
-  await eventually(() => flotilla("namespace", "home", "default", "west", "--auto"));
+  await eventually(() =>
+    flotilla("namespace", "home", "default", "west", "--auto", "--wait-regions", "1"));
   const card = page.locator("#failover");
   await shows(card, /default home west Could fail over now Lease held Votes 3 of 3/);
   await shows(card, /east votes standby, could take over west votes home witness votes witness/);
   await shows(page.locator(".stake").nth(1), /Home of default, which would fail over/);
+  await shows(card, /Loss limit 0 writes replies wait for 1 region/);
+  await shows(answer(page, "Writes"), /^Writes to default go to west/);
   await screenshot(page, "automatic-ready");
 
   await demo("kill", "witness");
   await shows(card, /Could not fail over now Why not: .* Lease held Votes 2 of 3/);
   await shows(card, /witness unreachable/);
   await shows(page.locator(".stake").nth(1), /Home of default, which could not fail over now/);
+  await shows(page.locator("#problem-list > ul"), /witness/);
   const phone = await open(PHONE);
   await shows(phone.locator("#failover"), /Why not/);
   await assertFitsWidth(phone);
@@ -30,6 +62,5 @@ test(async (open) => {
   await demo("restart", "witness");
   await shows(card, /Could fail over now/);
   await demo("kill", "west");
-  await shows(card, /home east Could not fail over now .* Lease held Votes 2 of 3/);
-  await screenshot(page, "automatic-moved");
+  await afterTakeover(page, Date.now());
 });

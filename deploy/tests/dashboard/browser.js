@@ -54,6 +54,7 @@ function shows(locator, pattern) {
   });
 }
 
+const answer = (page, label) => page.locator(`#answers dt:text-is("${label}") + dd`);
 const link = (page, from, to) => page.getByRole("article", { name: `${from} to ${to}` });
 const cluster = (page, name) => page.getByRole("article", { name: `Cluster ${name}` });
 const chart = (card, title) => card.getByRole("group", { name: title });
@@ -138,6 +139,6 @@ async function test(body) {
 }
 
 module.exports = {
-  PHONE, assertFitsWidth, chart, cluster, clusters, demo, eventually, flotilla, legend, link,
-  origin, readChart, screenshot, set, shows, sleep, test,
+  PHONE, answer, assertFitsWidth, chart, cluster, clusters, demo, eventually, flotilla, legend,
+  link, origin, readChart, screenshot, set, shows, sleep, test,
 };

@@ -1,14 +1,18 @@
 // The home is lost, fails over, and comes back without its syncer. The page is that of east.
 
 const assert = require("node:assert/strict");
-const { demo, eventually, flotilla, screenshot, shows, test } = require("./browser.js");
+const {
+  answer, demo, eventually, flotilla, link, screenshot, shows, test,
+} = require("./browser.js");
 
 /** Waits for a headline, and checks that the page advises no other procedure. */
 async function headline(page, level, pattern, command) {
   await shows(page.locator("h1"), pattern);
   await eventually(async () => {
     assert.equal(await page.locator("#verdict").getAttribute("data-level"), level);
-    const text = await page.locator("main").innerText();
+    assert.match(await answer(page, "Next step").innerText(), new RegExp(`flotilla ${command}`));
+    const folded = await page.locator("#consequences li").allTextContents();
+    const text = [await page.locator("main").innerText(), ...folded].join("\n");
     const advised = text.match(/flotilla (failover|failback|switchover|link \w+)/g);
     assert.deepEqual([...new Set(advised)], [`flotilla ${command}`]);
     assert.doesNotMatch(text, /writes continue|No writes at stake/i);
@@ -19,15 +23,18 @@ test(async (open) => {
   const page = await open();
   await eventually(() => flotilla("namespace", "home", "0-15", "west"));
   await shows(page.locator("#events"), /The home of default, 1-15 is west; here it is read-only/);
-  await shows(page.locator(".stake").nth(1), /Safe time: east .* [0-4] s ago/);
+  await shows(page.locator(".stake").nth(1), /Safe time: east has/);
+  await shows(link(page, "west", "east"), /Safe time .* [0-4] s ago.* Throughput/);
 
   await demo("kill", "west");
   await headline(page, "bad", /^Writes to default, 1-15 have stopped.*--to east/, "failover");
   await shows(page.locator(".stake").first(), /last reachable copy/i);
+  await shows(answer(page, "Writes"), /^Writes to default, 1-15 have stopped/);
   await screenshot(page, "crisis-writes-stopped");
 
   await flotilla("failover", "--to", "east");
   await headline(page, "warn", /^Only one copy of default, 1-15 is left/, "failback");
+  await shows(answer(page, "Data loss"), /^Acknowledged writes to .* may be missing/);
   await screenshot(page, "crisis-one-copy");
 
   // Without its syncer, west cannot hear of the failover.

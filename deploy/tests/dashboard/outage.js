@@ -1,33 +1,74 @@
 // Two regions: healthy, cut for 15 s, catching up, and then one of them is lost.
 
+/* global MutationObserver, document */
+
 const assert = require("node:assert/strict");
 const { randomBytes } = require("node:crypto");
 const {
-  chart, cluster, demo, eventually, legend, link, origin, readChart, screenshot, set, shows, sleep,
-  test,
+  answer, chart, cluster, demo, eventually, legend, link, origin, readChart, screenshot, set,
+  shows, sleep, test,
 } = require("./browser.js");
 
 const CUT_SECONDS = Number(process.env.FLOTILLA_DASHBOARD_CUT_SECONDS ?? 15);
 const LAG_ERROR_MAX_SECONDS = 2;
+const LAG_UPDATES_CHECKED = 3;
 const [LARGE_WRITES, LARGE_BYTES] = [60, 256 << 10];
 const HOSTILE = "<img src=x onerror=alert(1)>\"'`</h3><script>alert(2)</script>";
 
 const stake = (page, n) => page.locator(".stake").nth(n);
 const lagChart = (page, from, to) => chart(link(page, from, to), "Lag (log scale)");
 
+/** The headline, the link's card and its chart agree after every change of the headline. */
+async function checkOneLag(page) {
+  const seen = await page.evaluateHandle(() => {
+    const figures = [];
+    const headline = document.querySelector("h1");
+    new MutationObserver(() => {
+      const [, lag, from, to] = headline.textContent.match(/Worst lag (.+) (\w+)→(\w+)/) ?? [];
+      const card = document.querySelector(`[aria-label="${from} to ${to}"]`);
+      const text = (part) => card.querySelector(part).textContent;
+      if (card && headline.textContent.startsWith("All links live")) {
+        figures.push([lag, text(".value"), text(".lag data")]);
+      }
+    }).observe(headline, { subtree: true, childList: true, characterData: true });
+    return figures;
+  });
+  await eventually(async () => assert.ok((await seen.jsonValue()).length >= LAG_UPDATES_CHECKED));
+  for (const [lag, ...others] of await seen.jsonValue()) assert.deepEqual(others, [lag, lag]);
+}
+
+/** The demo is younger than an hour, so the charts of that range start with its first sample. */
+async function checkChartsAreFilled(page) {
+  await page.goto(`${origin}/?range=3600`);
+  const figure = lagChart(page, "east", "west");
+  await eventually(async () => {
+    const { start, series } = await (await page.request.get(`${origin}/api/v1/history`)).json();
+    const empty = Math.min(...series.map(({ values }) => values.findIndex((it) => it !== null)));
+    assert.ok(empty > 0);
+    await figure.press("Home");
+    assert.equal((await legend(figure)).at, (start + empty) * 1000);
+  });
+  await page.goto(`${origin}/?range=120`);
+}
+
 async function healthy(page) {
   await shows(page.locator("h1"), /^All links live/);
   assert.match(await page.title(), /^✓ east/);
   await shows(stake(page, 0), /east is lost now .* at stake Within the RPO .*Safe time: west/);
+  assert.doesNotMatch(await stake(page, 0).innerText(), / ago/, "an age to mistake for the lag");
   for (const [from, to] of [["east", "west"], ["west", "east"]]) {
     const card = link(page, from, to);
     await shows(card, /live .*Lag \d+ ms .*Safe time \d\d:\d\d:\d\d .*Throughput [1-9]/);
     await shows(lagChart(page, from, to), /Half round trip 30 ms RPO 5 s/);
     // The demo delays each packet by 30 ms.
-    await shows(chart(card, "Lag by stage"), /Network (2[89]|[3-5]\d) ms/);
+    await shows(chart(card, "Delivery time by stage"), /Network (2[89]|[3-5]\d) ms/);
     await shows(cluster(page, from), /Commands [1-9]\d+.*Write p99 \d.*Disk free \d.*Version \d/);
     await shows(cluster(page, from), /Stored Disk free .* s [\d.]+ \w*B [\d.]+ \w*B/);
   }
+  await shows(answer(page, "Writes"), /^Writes to default go to east and west/);
+  await shows(answer(page, "Data loss"), /only those within the lag are at risk/);
+  await shows(answer(page, "Next step"), /^Nothing to do/);
+  await checkOneLag(page);
   await screenshot(page, "healthy");
 }
 
@@ -49,6 +90,7 @@ async function cut(page) {
   await shows(link(page, "east", "west"), /disconnected .*Backlog [1-9].*Backlog limit in \d/);
   await shows(link(page, "west", "east"), /unknown .*Lag unknown Safe time \d/);
   assert.equal((await legend(lagChart(page, "west", "east"))).value, null);
+  await shows(answer(page, "Data loss"), /^Recent writes to default are at risk/);
   await screenshot(page, "cut");
   return { at: before + errorMs, errorMs };
 }
@@ -64,7 +106,7 @@ async function catchUp(page) {
 /** The demo's clients write every 20 ms, so the true lag is the time since the cut. */
 async function checkChartedLag(page, { at, errorMs }) {
   await page.reload();
-  await shows(lagChart(page, "east", "west"), /Lag \d/);
+  await shows(lagChart(page, "east", "west"), /Lag \d.* RPO 5 s/);
   const all = await readChart(lagChart(page, "east", "west"), at);
   const points = all.filter((point) => point.at < at + CUT_SECONDS * 1000);
   const known = points.filter(({ value }) => value !== null);
@@ -100,7 +142,11 @@ async function hostileName(open) {
     await route.fulfill({ response, body: (await response.text()).replaceAll("east", name) });
   }));
   await page.locator("#groups summary").first().click();
-  for (const part of ["#cluster", "#stakes", "#links", "#clusters", "#events", "#groups table"]) {
+  await page.locator("#consequences summary").click();
+  for (const part of [
+    "#answers", "#consequences", "#cluster", "#stakes", "#links", "#clusters", "#events",
+    "#groups table",
+  ]) {
     await shows(page.locator(part), /<img src=x onerror=alert\(1\)>/);
   }
   assert.equal(await page.locator("main img, main script").count(), 0);
@@ -130,6 +176,7 @@ async function regionLost(page, open) {
 
 test(async (open) => {
   const page = await open();
+  await checkChartsAreFilled(page);
   await healthy(page);
   const began = await cut(page);
   await catchUp(page);

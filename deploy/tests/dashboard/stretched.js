@@ -39,6 +39,7 @@ test(async (open) => {
   const killedAt = Date.now();
   await shows(page.locator("h1"), /^PD is not responding: no connection\. The data below is stale/);
   assert.match(await page.title(), /^\?/);
+  assert.ok(await page.locator("#answers").isHidden(), "stale answers are not shown");
   await screenshot(page, "pd-down");
   await demo("restart", pd[0].name);
   await page.getByRole("radio", { name: "15 min" }).check();

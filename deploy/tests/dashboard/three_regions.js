@@ -10,7 +10,17 @@ const {
 
 const NAMES = ["east", "west", "north"];
 
+/** Adds a series that has every point, as if PD had been running for the whole range. */
+async function withLongHistory(route) {
+  const json = await (await route.fetch()).json();
+  const values = Array((json.end - json.start) / json.step + 1).fill(0);
+  json.series.push({ cluster: "east", name: "uncharted", values });
+  await route.fulfill({ json });
+}
+
 async function controls(page) {
+  await page.route(/api\/v1\/history/, withLongHistory);
+  await page.reload();
   const figure = chart(link(page, "east", "west"), "Lag (log scale)");
   const span = async () => {
     await figure.press("Home");
@@ -39,6 +49,7 @@ async function controls(page) {
   await shows(figure, /Lag \d/);
   await spans(86000, 86400);
   await screenshot(page, "three-regions-day");
+  await page.unrouteAll({ behavior: "wait" });
   await page.getByRole("radio", { name: "2 min" }).check();
 }
 

@@ -1,5 +1,5 @@
 // The parts of PD's JSON that the page reads. The Rust types are in `topology/src/api`,
-// `pd/src/web`, `pd/src/time_series` and `node/failover/src/status.rs`.
+// `topology/src/regions`, `pd/src/web`, `pd/src/time_series` and `node/failover/src/status.rs`.
 
 export type Level = "ok" | "warn" | "bad";
 
@@ -9,12 +9,26 @@ export interface Overview {
   now_ms: number;
   rpo_seconds: number | null;
   verdict: { level: Level; sentence: string };
+  summary?: Summary | null;
   crises: { text: string }[];
   stakes: (ClusterStake | DatacenterStake)[];
   current: Record<string, Record<string, number | undefined> | undefined>;
   clusters: Cluster[];
   links: Link[];
   failover: { namespaces: Automatic[] } | null;
+}
+
+export interface Summary {
+  writes: Statement;
+  loss: Statement;
+  next: Statement;
+  takeovers: { namespace: string; from: string; to: string }[];
+  consequences: Record<string, number[]>;
+}
+
+export interface Statement {
+  level: Level;
+  text: string;
 }
 
 export interface Automatic {
@@ -26,6 +40,7 @@ export interface Automatic {
   leased: boolean;
   alone: boolean;
   strict?: boolean;
+  alone_after_ms?: number;
   refusing?: boolean;
   voters: Voter[];
   standbys: { name: string; obstacle: string | null }[];

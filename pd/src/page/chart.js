@@ -13,6 +13,7 @@ import uPlot from "./vendor/uplot/uPlot.esm.js";
  * @property {string} label
  * @property {Values} values
  * @property {string} color the name of a CSS variable
+ * @property {number | null} [current] its card's figure, which is newer than the last sample
  * @property {boolean} [isReference] a dashed constant to compare with
  * @property {Format} [legendOnly] its own format, for a value of another unit that is not drawn
  */
@@ -113,7 +114,9 @@ function axisOptions(spec) {
   const grid = { stroke: color("grid"), width: 1 };
   /** @type {uPlot.Axis} */
   const x = {
-    ...look, grid: { show: false }, size: 24, gap: 7, space: 72,
+    ...look, grid: { show: false }, size: 24, gap: 7,
+    // At most one tick a second, or a short history would repeat its labels.
+    space: (_plot, _axis, min, max, width) => Math.max(72, width / (max - min)),
     values: (_plot, ticks, _axis, _space, step) => ticks.map((at) => timeOfDay(at, step < 60)),
   };
   /** @type {uPlot.Axis} */
@@ -254,7 +257,8 @@ class TimeChart extends Widget {
     draw(this.#parts.caption, [make("span", {}, spec.title), time]);
     draw(this.#parts.legend, spec.lines.map((line) => {
       const newest = line.values.slice(-LATE_POINTS).filter((value) => value !== null).pop();
-      const value = at === undefined ? newest : line.values[pointed ?? -1];
+      const current = line.current === undefined ? newest : line.current;
+      const value = at === undefined ? current : line.values[pointed ?? -1];
       const kind = line.legendOnly ? "none" : line.isReference ? "dashed" : "solid";
       return make("li", { "data-color": line.color, "data-line": kind }, `${line.label} `,
         make("data", { value }, (line.legendOnly ?? spec.format)(value)));

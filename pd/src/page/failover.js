@@ -5,6 +5,8 @@ import { count, names, seconds } from "./format.js";
 
 /** @import { Automatic, Overview, Voter } from "./api.js" */
 
+/** @typedef {Automatic & { formerHome?: string }} State with the old home, until it has rejoined */
+
 /**
  * The namespaces with automatic failover.
  * @param {Overview} overview
@@ -20,28 +22,32 @@ function vote({ reachable, voting, refusal }) {
   return reachable ? badge("warn", "does not vote yet") : badge("bad", "unreachable");
 }
 
-/** @param {Automatic} state */
-function headline({ leased, refusing, obstacle }) {
+/** @param {State} state */
+function headline({ leased, refusing, obstacle, formerHome }) {
   if (!leased) return badge("bad", "The home has no lease");
   if (refusing) return badge("bad", "Writes are refused: no region confirms them");
+  if (formerHome) return badge(obstacle ? "warn" : "ok", `Took over from ${formerHome}`);
   return obstacle ? badge("warn", "Could not fail over now") : badge("ok", "Could fail over now");
 }
 
 /** @param {Automatic} state */
-function loss({ wait_regions: waits, alone, strict, max_loss_ms: limit }) {
+function loss({ wait_regions: waits, alone, strict, alone_after_ms: after, max_loss_ms: limit }) {
   if (waits === 0) return fact("Loss limit", seconds(limit / 1000), "of recent writes");
+  const limitNow = alone ? "suspended" : "0 writes";
   const note = alone ? "the home writes alone now" : `replies wait for ${count(waits, "region")}`;
-  return fact("Loss limit", "none lost", strict ? `strict: ${note}` : note, alone);
+  const timed = after ? `alone after ${seconds(after / 1000)}: ${note}` : note;
+  return fact("Loss limit", limitNow, strict ? `strict: ${note}` : timed, alone);
 }
 
 /**
  * @param {string[]} namespaces
- * @param {Automatic} state
+ * @param {State} state
  */
 function card(namespaces, state) {
   const { home, leased, obstacle, standbys, voters } = state;
   const voting = voters.filter((voter) => voter.voting).length;
   const needed = Math.floor(voters.length / 2) + 1;
+  const why = state.formerHome ? "Another failover is not possible yet" : "Why not";
   const role = (/** @type {Voter} */ { name, witness }) => {
     if (witness) return "witness";
     if (name === home) return "home";
@@ -53,7 +59,7 @@ function card(namespaces, state) {
     make("header", {},
       make("h3", {}, ...marked(names(namespaces)), quiet(` home ${home}`)),
       headline(state)),
-    obstacle && make("p", { class: "quiet" }, ...marked(`Why not: ${obstacle}.`)),
+    obstacle && make("p", { class: "quiet" }, ...marked(`${why}: ${obstacle}.`)),
     make("dl", { class: "facts" },
       fact("Lease", leased ? "held" : "not held", !leased && "writes may have stopped", !leased),
       fact("Votes", `${voting} of ${voters.length}`, `${needed} needed`, voting < needed),
@@ -67,9 +73,12 @@ function card(namespaces, state) {
  * @param {Overview} overview
  */
 export function failoverCards(overview) {
-  /** @type {Map<string, Automatic[]>} */
+  /** @type {Map<string, State[]>} */
   const alike = new Map();
-  for (const state of automatic(overview)) {
+  for (const one of automatic(overview)) {
+    const takeover = overview.summary?.takeovers.find(({ namespace, to }) =>
+      namespace === one.namespace && to === one.home);
+    const state = { ...one, formerHome: takeover?.from };
     const key = JSON.stringify({ ...state, namespace: "", version: 0, settled: true });
     alike.set(key, [...(alike.get(key) ?? []), state]);
   }

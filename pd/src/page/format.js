@@ -5,15 +5,21 @@
 export const UNKNOWN = "–";
 
 /** @param {number} value */
-const short = (value) => String(value < 9.95 ? Number(value.toFixed(1)) : Math.round(value));
+const tenths = (value) => Math.round(value * 10) / 10;
 
-/** @type {Format} */
+/** @param {number} value */
+const short = (value) => String(value < 9.95 ? tenths(value) : Math.round(value));
+
+/**
+ * PD rounds the lag in its headline alike, in `duration` of `web/overview.rs`.
+ * @type {Format}
+ */
 export function seconds(value) {
   if (value === null || value === undefined) return UNKNOWN;
   if (value === 0) return "0 ms";
   if (value < 0.00095) return `${Number((value * 1000).toFixed(2))} ms`;
   if (value < 0.9995) return `${short(value * 1000)} ms`;
-  if (value < 59.95) return `${Number(value.toFixed(1))} s`;
+  if (value < 59.95) return `${tenths(value)} s`;
   if (value < 3570) return `${short(value / 60)} min`;
   if (value < 172800) return `${short(value / 3600)} h`;
   return `${Math.round(value / 86400)} days`;

@@ -59,7 +59,16 @@ export class History {
   }
 }
 
-/** The points that the charts show: all of them, or those of a zoomed interval. */
+/**
+ * The time of the oldest value of any series. It leaves the two points that a chart needs.
+ * @param {Points} points
+ */
+function recordedSince({ start, end, step, series }) {
+  const firsts = series.map(({ values }) => values.findIndex((value) => value !== null));
+  return Math.min(end - step, ...firsts.filter((n) => n >= 0).map((n) => start + n * step));
+}
+
+/** The points that the charts show: those since the oldest value, or a zoomed interval. */
 export class Frame {
   /** @type {number[]} */
   times = [];
@@ -73,7 +82,7 @@ export class Frame {
   constructor(points, zoom) {
     this.step = points?.step ?? 1;
     if (!points) return;
-    const [from, to] = zoom ?? [points.start, points.end];
+    const [from, to] = zoom ?? [recordedSince(points), points.end];
     const first = Math.max(0, Math.floor((from - points.start) / points.step));
     const last = Math.ceil((Math.min(to, points.end) - points.start) / points.step);
     for (let n = first; n <= last; n += 1) this.times.push(points.start + n * points.step);

@@ -46,6 +46,15 @@ function reportedSafeTime(cluster, peer, direction) {
 }
 
 /**
+ * The one figure for a link's lag. PD's headline quotes the same one.
+ * @param {Link} link
+ * @param {Overview} overview
+ */
+function currentLag(link, { clusters }) {
+  return clusters.find(({ name }) => name === link.from)?.error ? null : link.current_lag_seconds;
+}
+
+/**
  * @param {Link} link
  * @param {string} state
  * @param {Overview} overview
@@ -60,18 +69,17 @@ function facts(link, state, overview) {
   const [eta, limit] = [current("catch_up_seconds"), current("backlog_limit_seconds")];
   const hasBound = !from?.error && link.lag_seconds > 0;
   const atLeast = hasBound ? `≥ ${seconds(link.lag_seconds)}` : "unknown";
-  const lag = from?.error ? null : link.current_lag_seconds;
+  const lag = currentLag(link, overview);
   const isLate = !from?.error && link.lag_seconds > (overview.rpo_seconds ?? Infinity);
   let pace = MOVING.includes(state) ? "not gaining yet" : "not moving";
   if (eta !== undefined) pace = "at the current pace";
   if (link.merge_done !== null) pace = `full sync ${Math.round(link.merge_done * 100)} % done`;
   if (state === "live") pace = "up to date";
   return make("dl", { class: "facts" },
-    fact("Lag", lag === null ? atLeast : seconds(lag), isLate ? "beyond the RPO"
-      : isKnown && link.lag_p99_seconds !== null && `1 min p99 ${seconds(link.lag_p99_seconds)}`,
-    isLate),
+    fact("Lag", lag === null ? atLeast : seconds(lag),
+      isLate ? "beyond the RPO" : isKnown && "oldest pending write", isLate),
     fact("Safe time", safe ? moment(safe / 1000) : "unknown",
-      safe > 0 && `${roughSeconds((overview.now_ms - safe) / 1000)} ago`),
+      safe > 0 && `${roughSeconds((overview.now_ms - safe) / 1000)} ago, conservative`),
     fact("Throughput", perSecond(number)(current("writes_per_second")),
       isKnown && `writes, ${perSecond(bytes)(current("bytes_per_second"))}`),
     fact("Backlog", isKnown ? number(link.backlog_entries) : UNKNOWN,
@@ -100,14 +108,17 @@ function charts(link, overview, frame) {
   const lag = chart({
     ...common, title: "Lag (log scale)", style: "lag", format: seconds,
     lines: [
-      { label: "Lag", color: "one", values: values("lag_seconds") },
+      {
+        label: "Lag", color: "one", values: values("lag_seconds"),
+        current: currentLag(link, overview),
+      },
       ...reference("Half round trip", rtt === null ? null : rtt / 2000, "quiet"),
       ...reference("RPO", overview.rpo_seconds, "warn"),
     ],
   });
   const more = [
     chart({
-      ...common, title: "Lag by stage", style: "stack", format: seconds, least: 0.004,
+      ...common, title: "Delivery time by stage", style: "stack", format: seconds, least: 0.004,
       empty: "Nothing delivered",
       lines: [
         { label: "Local", color: "one", values: values("stage_local_seconds") },
@@ -140,8 +151,10 @@ function charts(link, overview, frame) {
       }],
     }),
   ];
+  const p99 = currentLag(link, overview) === null ? null : link.lag_p99_seconds;
   return [lag, make("details", { open: overview.links.length <= 2 },
     make("summary", {}, "Stages, throughput, backlog and safe time"),
+    make("p", { class: "detail" }, `Delivery time, p99 of the last minute: ${seconds(p99)}`),
     make("div", { class: "charts" }, ...more))];
 }
 

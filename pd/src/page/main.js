@@ -1,7 +1,7 @@
 // Asks PD for its data once a second, and shows it. There is no framework and no build step.
 
 import { clusterCards } from "./clusters.js";
-import { byId, draw, make, marked } from "./dom.js";
+import { byId, draw, marked } from "./dom.js";
 import { failoverCards } from "./failover.js";
 import { moment, roughSeconds } from "./format.js";
 import { groupTables } from "./groups.js";
@@ -9,6 +9,7 @@ import { Frame, History } from "./history.js";
 import { linkCards } from "./links.js";
 import { conflictViews, eventRows } from "./logs.js";
 import { stakeCards } from "./stakes.js";
+import { answerRows, problemList } from "./summary.js";
 
 /** @import { ClusterEvent, Overview } from "./api.js" */
 
@@ -21,8 +22,6 @@ const HISTORY_DEADLINE_MS = 30000;
 const STALE_AFTER_MS = 5000;
 /** While PDs of two versions take turns, the page does not reload more often than this. */
 const RELOAD_AFTER_MS = 60000;
-/** Problems beyond these are folded away, so that they do not push the charts off the screen. */
-const PROBLEMS_SHOWN = 3;
 const MARKS = { ok: "✓", warn: "▲", bad: "✕", stale: "?" };
 
 const loadedAt = Date.now();
@@ -66,26 +65,6 @@ function showVerdict(level, sentence) {
   draw(byId("sentence"), marked(sentence));
 }
 
-/** @param {Overview} shown */
-function showProblems({ clusters, crises, verdict }) {
-  const current = clusters.flatMap(({ name, status, error }) =>
-    (status && !error ? [{ prefix: clusters.length > 1 ? `${name}: ` : "", status }] : []));
-  const problems = current.flatMap(({ prefix, status }) =>
-    status.problems.map((line) => prefix + line));
-  const notes = current.flatMap(({ prefix, status }) =>
-    (status.health?.notices ?? []).map((line) => `${prefix}note: ${line}`));
-  const urgent = crises.map(({ text }) => text).filter((text) => text !== verdict.sentence);
-  const lines = [...urgent, ...problems, ...notes].map((line) => make("li", {}, ...marked(line)));
-  byId("problems").hidden = lines.length === 0;
-  draw(byId("problems-title"), [problems.length ? "Problems" : "Notes"]);
-  draw(byId("problem-list"), [
-    make("ul", {}, ...lines.slice(0, PROBLEMS_SHOWN)),
-    lines.length > PROBLEMS_SHOWN && make("details", {},
-      make("summary", {}, `${lines.length - PROBLEMS_SHOWN} more`),
-      make("ul", {}, ...lines.slice(PROBLEMS_SHOWN))),
-  ]);
-}
-
 function showFreshness() {
   const age = Date.now() - answeredAt;
   // A hidden page asks seldom, so there an answer is old only if the next request failed.
@@ -94,7 +73,12 @@ function showFreshness() {
   document.body.classList.toggle("stale", isStale);
   const freshness = isStale ? `last update ${roughSeconds(age / 1000)} ago` : "live";
   draw(byId("freshness"), [overview ? freshness : "connecting"]);
-  if (isLate && failures.overview) {
+  const isSilent = isLate && failures.overview !== "";
+  // Old advice may be wrong by now.
+  const summary = isSilent ? null : overview?.summary;
+  byId("answers").hidden = !summary;
+  draw(byId("answers"), summary ? answerRows(summary) : []);
+  if (isSilent) {
     const old = overview ? " The data below is stale." : "";
     const sentence = `PD is not responding: ${failures.overview}.${old}`;
     showVerdict("unknown", `${sentence} Nodes serve clients without PD.`);
@@ -116,7 +100,10 @@ function show() {
   draw(byId("source"), [`Reported by ${overview.pd}. Times are in this browser's time zone.`]);
   byId("stakes-section").hidden = overview.stakes.length === 0;
   draw(byId("stakes"), stakeCards(overview));
-  showProblems(overview);
+  const problems = problemList(overview);
+  byId("problems").hidden = problems === null;
+  draw(byId("problems-title"), [problems?.title]);
+  draw(byId("problem-list"), problems?.content ?? []);
   const failover = failoverCards(overview);
   byId("failover-section").hidden = failover.length === 0;
   draw(byId("failover"), failover);
@@ -212,4 +199,5 @@ document.addEventListener("visibilitychange", () => {
   wakeOverview();
   wakeHistory();
 });
-setInterval(showFreshness, INTERVAL_MS);
+// An answer that is not drawn yet must not reach the headline before it reaches the cards.
+setInterval(() => isShowDue || showFreshness(), INTERVAL_MS);

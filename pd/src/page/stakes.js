@@ -73,7 +73,9 @@ function clusterCard(stake, overview) {
     lines: [
       objective,
       stake.last_copy && "It has the last reachable copy.",
-      safe !== null && `Safe time: ${survivor} has everything up to ${safeTime}, ${age}.`,
+      // Without its age, which may exceed the RPO while the lag does not.
+      safe !== null && `Safe time: ${survivor} has everything up to at least ${safeTime}. `
+        + "This guarantee trails the data by a few seconds.",
       unsynced.length > 0 && `Not synced, and so lost entirely: ${names(unsynced)}.`,
       homeLine,
     ],

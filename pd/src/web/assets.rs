@@ -35,6 +35,7 @@ const FILES: &[(&str, &str)] = files![
     "links.js",
     "logs.js",
     "stakes.js",
+    "summary.js",
     "vendor/uplot/LICENSE",
     "vendor/uplot/uPlot.esm.js",
     "vendor/uplot/uPlot.min.css",

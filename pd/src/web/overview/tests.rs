@@ -321,6 +321,12 @@ fn the_lag_decides_between_live_and_catching_up_and_is_compared_with_the_rpo() {
     says(&batching, Level::Warn, "east→west lags by 700 ms: the RPO is 500 ms.");
 }
 
+#[test]
+fn the_headline_rounds_a_lag_as_the_cards_do() {
+    let shown = [0.005_2, 0.997, 1.0, 1.25, 90.0].map(duration);
+    assert_eq!(shown, ["5.2 ms", "997 ms", "1 s", "1.3 s", "1.5 min"]);
+}
+
 fn cluster_stakes(seen: &Overview, rpo_seconds: Option<f64>) -> Vec<ClusterStake> {
     let of_cluster = |stake| match stake {
         Stake::Cluster(stake) => stake,
