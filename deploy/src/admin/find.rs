@@ -54,6 +54,11 @@ impl Known {
 }
 
 impl ClusterArgs {
+    /// For a command that takes only `--state`.
+    pub fn of_state(state: Option<PathBuf>) -> ClusterArgs {
+        ClusterArgs { state, pd: Vec::new() }
+    }
+
     /// The clusters, as far as they are known without asking anybody.
     pub fn clusters(&self) -> anyhow::Result<Vec<Known>> {
         if !self.pd.is_empty() {
@@ -126,6 +131,11 @@ impl Answers {
             Some(line) => Err(Exit::error(exit::CANNOT_CONNECT, line)),
             None => Ok(self.reports),
         }
+    }
+
+    /// Whether one of the lines in `silent` is about this cluster.
+    pub fn is_silent(&self, known: &Known) -> bool {
+        self.silent.iter().any(|line| line.starts_with(&format!("{}: ", known.name)))
     }
 
     /// Tells who is silent; the exit code of a command that did what it could with the rest.

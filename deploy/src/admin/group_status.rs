@@ -1,6 +1,7 @@
 //! The sizes and loads of groups in `flotilla status`.
 
 use flotilla_topology::api::Status;
+use flotilla_topology::database::database_number;
 use flotilla_topology::units::format_size;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +29,9 @@ pub fn lines(status: &Status, all: bool) -> Vec<String> {
         };
         let nodes: Vec<&str> = group.replicas.iter().map(|it| it.node.as_str()).collect();
         let nodes = nodes.join(", ");
-        lines.push(format!("group {} of {namespace}: {figures}, on {nodes}", group.id));
+        let is_numbered = database_number(namespace).is_some_and(|number| number > 0);
+        let kind = if is_numbered { "database" } else { "namespace" };
+        lines.push(format!("group {} ({kind} {namespace}): {figures}, on {nodes}", group.id));
     }
     if lines.len() < used.len() {
         lines.push(format!("--groups lists all {} groups", map.groups.len()));

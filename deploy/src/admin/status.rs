@@ -1,8 +1,8 @@
-//! `flotilla status`: prints the status of each cluster. Exit code 1 when PD reports a problem,
-//! or 5 when `--wait` has timed out.
+//! `flotilla status`: prints a summary, and the status of each cluster. Exit code 1 when PD reports
+//! a problem, or 5 when `--wait` has timed out.
 
 use crate::admin::disk_status;
-use crate::admin::find::{self, Answers, ClusterArgs, ClusterReport};
+use crate::admin::find::{self, Answers, ClusterArgs, ClusterReport, Known};
 use crate::admin::home_status;
 use crate::admin::option_differences::{self, Difference};
 use crate::admin::{fresh, group_status, link_summary, namespace, safe_time, transfers};
@@ -11,7 +11,7 @@ use clap::Args;
 use flotilla_failover::status::FailoverStatus;
 use flotilla_topology::api::{ClusterStatus, NodeInfo, Status};
 use flotilla_topology::ids::Role;
-use flotilla_topology::regions::{Crisis, Regions};
+use flotilla_topology::regions::{Crisis, Regions, Summary};
 use flotilla_topology::units::parse_duration;
 use futures::future::join_all;
 use serde_json::json;
@@ -25,6 +25,9 @@ use std::time::Duration;
 pub struct StatusArgs {
     #[command(flatten)]
     place: ClusterArgs,
+    /// Show only this cluster, by name or id. The summary and any crisis still cover all clusters.
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<String>,
     /// Print the full status reported by each PD, as JSON.
     #[arg(long)]
     json: bool,
@@ -42,21 +45,34 @@ pub struct StatusArgs {
 /// Runs `flotilla status`.
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
-    let (answers, failover, transfers) = serve::block_on(async {
+    let only = args.cluster.as_deref();
+    let is_final = |answers: &Answers| is_healthy(answers, only) || is_unknown(answers, only);
+    let (answers, overall, failover, transfers) = serve::block_on(async {
         let mut answers = match args.wait {
-            true => fresh::wait_until(&known, args.timeout, is_healthy).await,
-            false => find::ask_all(known).await,
+            true => fresh::wait_until(&known, args.timeout, is_final).await,
+            false => find::ask_all(known.clone()).await,
         };
+        if let Some(name) = only.filter(|_| is_unknown(&answers, only)) {
+            let names = answers.reports.iter().map(|one| one.status.map.name.as_str());
+            let names = Vec::from_iter(names).join(", ");
+            let line = format!("there is no cluster `{name}`; known clusters: {names}");
+            return Err(exit::Exit::usage(line));
+        }
         join_all(answers.reports.iter_mut().map(ClusterReport::add_key_names)).await;
+        let overall = Overall::of(&answers, &known, only);
+        answers.reports.retain(|one| is_shown(one, only));
+        if only.is_some() && !answers.reports.is_empty() {
+            answers.silent.clear();
+        }
         let failover = join_all(answers.reports.iter().map(home_status::status_of)).await;
         let transfers =
             join_all(answers.reports.iter().map(|one| transfers::of(&one.status))).await;
-        Ok((answers, failover, transfers))
+        Ok((answers, overall, failover, transfers))
     })?;
-    let (reports, healthy) = (&answers.reports, is_healthy(&answers));
+    let (reports, healthy) = (&answers.reports, overall.healthy);
     if args.json {
         let clusters: Vec<&Status> = reports.iter().map(|one| &one.status).collect();
-        let (crises, silent) = (crises(reports), &answers.silent);
+        let (crises, silent) = (&overall.crises, &answers.silent);
         let names = reports.iter().map(|one| &one.status.map.name);
         let by_name = || names.clone().zip(&transfers);
         let outrun: BTreeMap<_, _> = by_name().map(|(name, it)| (name, &it.outrun)).collect();
@@ -65,11 +81,11 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         let value = json!({
             "healthy": healthy, "crises": crises, "clusters": clusters, "silent": silent,
             "failover": failover, "transfers": transfers, "outrun": outrun,
-            "option_differences": differences(reports),
+            "option_differences": differences(reports), "summary": overall.summary,
         });
         println!("{}", serde_json::to_string_pretty(&value)?);
     } else {
-        print!("{}", text(reports, &failover, &transfers, args.groups)?);
+        print!("{}", text(&overall, reports, &failover, &transfers, args.groups)?);
     }
     if args.wait && !healthy && answers.silent.is_empty() {
         eprintln!("flotilla: not healthy after {:?}", args.timeout);
@@ -78,14 +94,43 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     Ok(answers.code(healthy))
 }
 
-fn is_healthy(answers: &Answers) -> bool {
-    answers.silent.is_empty()
-        && answers.reports.iter().all(|one| one.status.problems.is_empty())
-        && crises(&answers.reports).is_empty()
+/// What follows from the answers of all clusters, also of those that `--cluster` hides.
+struct Overall {
+    healthy: bool,
+    /// `None` if no PD has answered.
+    summary: Option<Summary>,
+    crises: Vec<Crisis>,
 }
 
-fn crises(reports: &[ClusterReport]) -> Vec<Crisis> {
-    Regions::of(reports.iter().map(|one| &one.status)).crises()
+impl Overall {
+    fn of(answers: &Answers, known: &[Known], only: Option<&str>) -> Overall {
+        let silent = known.iter().filter(|it| answers.is_silent(it)).map(|it| it.name.clone());
+        let (silent, regions) = (Vec::from_iter(silent), regions(answers));
+        let summary = (!answers.reports.is_empty()).then(|| regions.summary(&silent));
+        Overall { healthy: is_healthy(answers, only), summary, crises: regions.crises() }
+    }
+}
+
+fn is_shown(one: &ClusterReport, only: Option<&str>) -> bool {
+    let map = &one.status.map;
+    only.is_none_or(|word| word == map.name || word.parse::<u8>() == Ok(map.cluster.0))
+}
+
+/// Whether `--cluster` names none of the clusters, although all have answered.
+fn is_unknown(answers: &Answers, only: Option<&str>) -> bool {
+    answers.silent.is_empty() && !answers.reports.iter().any(|one| is_shown(one, only))
+}
+
+fn is_healthy(answers: &Answers, only: Option<&str>) -> bool {
+    let shown = Vec::from_iter(answers.reports.iter().filter(|one| is_shown(one, only)));
+    let is_complete = if only.is_some() { !shown.is_empty() } else { answers.silent.is_empty() };
+    is_complete
+        && shown.iter().all(|one| one.status.problems.is_empty())
+        && regions(answers).crises().is_empty()
+}
+
+fn regions(answers: &Answers) -> Regions<'_> {
+    Regions::of(answers.reports.iter().map(|one| &one.status))
 }
 
 fn differences(reports: &[ClusterReport]) -> Vec<Difference<'_>> {
@@ -93,17 +138,25 @@ fn differences(reports: &[ClusterReport]) -> Vec<Difference<'_>> {
 }
 
 fn text(
+    overall: &Overall,
     reports: &[ClusterReport],
     failover: &[Option<FailoverStatus>],
     transfers: &[transfers::Transfers],
     all_groups: bool,
 ) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
+    let Some(summary) = &overall.summary else { return Ok(out) };
+    writeln!(out, "writes: {}", summary.writes.text)?;
+    writeln!(out, "loss:   {}", summary.loss.text)?;
+    writeln!(out, "next:   {}", summary.next.text)?;
+    writeln!(out)?;
     for ((one, failover), transfers) in reports.iter().zip(failover).zip(transfers) {
         let groups = group_status::lines(&one.status, all_groups);
         let groups = [super::namespace_size::status_lines(&one.status), groups].concat();
         let groups = [disk_status::lines(&one.status), groups].concat();
-        cluster(&mut out, &one.status, failover.as_ref(), &groups)?;
+        let consequences = summary.consequences.get(&one.status.map.name);
+        let consequences = consequences.map(Vec::as_slice).unwrap_or_default();
+        cluster(&mut out, &one.status, failover.as_ref(), &groups, consequences)?;
         for transfer in transfers.unlisted(&one.status) {
             writeln!(out, "  {transfer}")?;
         }
@@ -114,27 +167,28 @@ fn text(
     for difference in differences(reports) {
         writeln!(out, "warning: {difference}")?;
     }
-    for crisis in crises(reports) {
+    for crisis in &overall.crises {
         writeln!(out, "crisis: {}", crisis.text)?;
     }
     Ok(out)
 }
 
-/// One cluster, for people.
+/// One cluster, for people. `consequences` are the indexes of the problems to list last.
 pub fn cluster(
     out: &mut String,
     status: &ClusterStatus,
     failover: Option<&FailoverStatus>,
     group_lines: &[String],
+    consequences: &[usize],
 ) -> std::fmt::Result {
     let map = &status.map;
     writeln!(
         out,
-        "cluster {} (id {}): {} nodes, {} groups, map epoch {}, format level {}",
+        "cluster {} (id {}): {}, {}, map epoch {}, format level {}",
         map.name,
         map.cluster,
-        map.nodes.len(),
-        map.groups.len(),
+        counted(map.nodes.len(), "node"),
+        counted(map.groups.len(), "group"),
         map.epoch,
         map.level
     )?;
@@ -183,7 +237,15 @@ pub fn cluster(
     if status.problems.is_empty() {
         writeln!(out, "  healthy")?;
     }
-    for problem in &status.problems {
+    for (index, problem) in status.problems.iter().enumerate() {
+        if !consequences.contains(&index) {
+            writeln!(out, "  problem: {problem}")?;
+        }
+    }
+    if !consequences.is_empty() {
+        writeln!(out, "  consequences, which need no step of their own:")?;
+    }
+    for problem in consequences.iter().filter_map(|index| status.problems.get(*index)) {
         writeln!(out, "  problem: {problem}")?;
     }
     Ok(())
@@ -195,13 +257,18 @@ fn node_line(status: &ClusterStatus, node: &NodeInfo) -> String {
     let here: BTreeSet<_> = replicas.filter(|it| it.node == node.name).map(|it| it.id).collect();
     let led = status.replicas.iter().filter(|it| it.leads && here.contains(&it.replica)).count();
     format!(
-        "node {} in {}: {}, leads {led} groups, clients at {} (cluster port {})",
+        "node {} in {}: {}, leads {}, clients at {} (cluster port {})",
         node.name,
         node.datacenter,
         up(node.alive),
+        counted(led, "group"),
         node.addresses.resp,
         node.addresses.cluster_resp
     )
+}
+
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn up(alive: bool) -> &'static str {

@@ -183,7 +183,7 @@ fn write_overview(out: &mut String, fleet: &Fleet, statuses: &[ClusterStatus]) -
         )?;
     }
     for one in statuses {
-        status::cluster(out, one, None, &[])?;
+        status::cluster(out, one, None, &[], &[])?;
     }
     let silent = fleet.layout.clusters.len().saturating_sub(statuses.len());
     if silent > 0 {

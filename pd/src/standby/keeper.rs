@@ -14,6 +14,7 @@
 //! the highest count among its own namespaces.
 
 use super::{Standby, files};
+use crate::state::ReturnStage;
 use flotilla_base::backoff::Backoff;
 use flotilla_client::exit;
 use flotilla_procedures::clusters::Clusters;
@@ -240,10 +241,14 @@ impl Keeper {
                 ("", step) => Some(format!("{REJOINING_NOTICE_PREFIX}{step}")),
                 (why, _) => Some(obstacle_notice(why)),
             };
-            let rejoining = progress.is_some() && self.obstacle.borrow().is_empty();
+            let stage = match (progress.is_some(), self.obstacle.borrow().is_empty()) {
+                (false, _) => ReturnStage::Idle,
+                (true, true) => ReturnStage::Rejoining,
+                (true, false) => ReturnStage::Blocked,
+            };
             let lines: Vec<String> = progress.into_iter().chain(files).collect();
             if std::mem::replace(&mut has_shown, !lines.is_empty()) || has_shown {
-                self.pd.report(rejoining, lines).await;
+                self.pd.report(stage, lines).await;
             }
             sleep(POLL_INTERVAL).await;
         }

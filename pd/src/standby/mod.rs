@@ -13,7 +13,7 @@ pub(crate) mod service;
 pub use relayed::RelayedRead;
 
 use crate::driver::DriverHandle;
-use crate::state::Input;
+use crate::state::{Input, ReturnStage};
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
@@ -119,13 +119,15 @@ impl Standby {
 
     /// Shows these notices in the cluster's status for a few seconds, whichever PD leads.
     pub async fn show(&self, lines: Vec<String>) {
-        self.report(announces_rejoin(&lines), lines).await;
+        let is_rejoining = announces_rejoin(&lines);
+        let stage = if is_rejoining { ReturnStage::Rejoining } else { ReturnStage::Idle };
+        self.report(stage, lines).await;
     }
 
-    async fn report(&self, rejoining: bool, lines: Vec<String>) {
+    async fn report(&self, stage: ReturnStage, lines: Vec<String>) {
         let me = self.tls.identity();
         // A notice that is lost is sent again with the next ones.
-        let input = Input::ReturnNotices { pd: me.name.clone(), lines: lines.clone(), rejoining };
+        let input = Input::ReturnNotices { pd: me.name.clone(), lines: lines.clone(), stage };
         let answer = self.driver.call(input).await.map(|it| it.answer);
         if let Some(PdResponse::NotLeader { leader: Some(address) }) = answer {
             let client = {

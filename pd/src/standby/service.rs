@@ -2,7 +2,7 @@
 
 use super::{RelayedRead, from_leader, permission_check};
 use crate::driver::{DriverHandle, encode};
-use crate::state::Input;
+use crate::state::{Input, ReturnStage};
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, ReplyTo, RpcRefused, kinds};
@@ -70,7 +70,7 @@ impl ReturnService {
             }
             _ => {
                 let lines = serde_json::from_slice(&payload).map_err(malformed)?;
-                Input::ReturnNotices { pd: peer.name, lines, rejoining: false }
+                Input::ReturnNotices { pd: peer.name, lines, stage: ReturnStage::Idle }
             }
         };
         self.ask_driver(input).await.map(|answer| encode(&answer))

@@ -123,6 +123,9 @@ impl State {
             let refuses = status.refusing && status.home == self.settings.name;
             facts.unconfirmed.extend(refuses.then(|| status.namespace.clone()));
             facts.alone.extend(status.alone.then(|| status.namespace.clone()));
+            facts.protected.extend(status.obstacle.is_none().then(|| status.namespace.clone()));
+            let unheard = status.voters.iter().filter(|voter| !voter.reachable);
+            facts.unheard_voters.extend(unheard.map(|voter| voter.id));
             if !status.has_majority() {
                 facts.absent_voters = status.absent();
             }
@@ -319,6 +322,7 @@ impl State {
         if self.voter.records().is_empty() || !self.may_vote() {
             return;
         }
+        self.follow_settling();
         let (now_ms, own) = (self.live.now_ms, self.settings.cluster);
         let mut voter = (*self.voter).clone();
         voter.tick(now_ms);

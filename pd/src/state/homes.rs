@@ -190,10 +190,12 @@ impl State {
                 }
                 _ => {}
             }
-            for name in peers.iter().filter_map(|it| clusters.get(&it.cluster)) {
-                problem(format!(
-                    "has moved without `{name}`: that cluster may hold writes that were cut off"
-                ));
+            for (id, name) in peers.iter().filter_map(|it| clusters.get_key_value(&it.cluster)) {
+                let what = match self.was_lossless(*id, &status.namespace) {
+                    true => "has yet to rejoin",
+                    false => "may hold writes that were cut off",
+                };
+                problem(format!("has moved without `{name}`: that cluster {what}"));
             }
         }
         let line = |(what, names)| format!("{HOME_PROBLEM_PREFIX}`{}` {what}", join_names(names));

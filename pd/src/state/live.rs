@@ -124,6 +124,8 @@ pub(super) struct Live {
     pub homes_moving: BTreeMap<flotilla_topology::ids::NamespaceId, u64>,
     /// What the PDs of this cluster say about its return after an automatic failover.
     pub return_notices: super::returns::Notices,
+    /// Until when elections and reconnects count as part of that return.
+    pub(super) settling: super::settling::Settling,
     /// Groups whose syncers do not follow them yet.
     pub waits: Waits,
     /// When the voter's positions were last stored.

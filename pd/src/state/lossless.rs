@@ -1,4 +1,4 @@
-//! Remembers the takeovers that lost no acknowledged write, for the old home's cut-off file.
+//! Remembers the takeovers that lost no acknowledged write, for the status and the cut-off file.
 
 use super::State;
 use flotilla_topology::api::{Facts, LosslessTakeover, Standing};
@@ -38,9 +38,20 @@ impl State {
         }
     }
 
+    /// Whether the takeover of a namespace from a peer was recorded as lossless.
+    pub(super) fn was_lossless(&self, from: ClusterId, namespace: &str) -> bool {
+        let peer = self.durable.peers.get(&from);
+        peer.is_some_and(|peer| peer.lossless.iter().any(|it| it.namespace == namespace))
+    }
+
     pub(super) fn note_lossless(&self, facts: &mut Facts) {
         let away = self.durable.peers.values().filter(|it| it.peer.standing != Standing::Live);
         facts.lossless_takeovers = away.flat_map(|it| it.lossless.clone()).collect();
+        for LosslessTakeover { namespace, .. } in &facts.lossless_takeovers {
+            if let Some(last) = self.voter.last_cold_start(namespace) {
+                facts.cold_starts.insert(namespace.clone(), last);
+            }
+        }
         let all = self.durable.namespaces.values();
         facts.forced_policies =
             all.filter_map(|it| Some((it.info.spec.name.clone(), it.forced_policy?))).collect();

@@ -24,6 +24,7 @@ mod live;
 mod members;
 
 mod namespaces;
+mod settling;
 mod size_limits;
 
 mod homes;
@@ -65,6 +66,7 @@ use std::sync::Arc;
 
 pub(crate) use namespaces::PARTITIONS_MAX;
 pub(crate) use problems::summary;
+pub use returns::ReturnStage;
 pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
 
 /// A life of the store has this many revisions: at one per microsecond, more than an hour; at the
@@ -187,8 +189,8 @@ pub enum Input {
         pd: String,
         /// The notices, which replace its earlier ones.
         lines: Vec<String>,
-        /// It is rejoining the cluster, and needs no operator so far. Only a leader does that.
-        rejoining: bool,
+        /// How far it is.
+        stage: ReturnStage,
     },
     /// An operator sets or removes the size limit of a namespace.
     SizeLimit { name: String, max_size: flotilla_topology::api::MaxSize, dry_run: bool },
@@ -347,8 +349,8 @@ impl State {
                 Ok(Some(Done::Plain))
             }
             Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
-            Input::ReturnNotices { pd, lines, rejoining } => {
-                Ok(Some(next.take_return_notices(pd, &lines, rejoining)))
+            Input::ReturnNotices { pd, lines, stage } => {
+                Ok(Some(next.take_return_notices(pd, &lines, stage)))
             }
             Input::SizeLimit { name, max_size, dry_run } => {
                 next.set_size_limit(&name, max_size, dry_run).map(Some)
@@ -405,12 +407,13 @@ impl State {
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
+        facts.operator_merges = self.operator_merges();
         facts.incomplete = self.incomplete_groups();
         facts.needs_repair = self.nodes_to_repair();
         facts.groups = self.group_loads();
         facts.disks = self.node_disks();
         facts.namespace_sizes = self.map.namespace_sizes(&facts.groups);
-        facts.rejoining = self.return_reports().any(|report| report.rejoining);
+        self.note_return(&mut facts);
         self.note_failover(&mut facts);
         self.note_lossless(&mut facts);
         for report in self.durable.nodes.keys().filter_map(|node| self.report_of(node)) {
@@ -421,12 +424,17 @@ impl State {
             facts.stalled.extend(is_stalled.then_some(group));
         }
         facts.first_local_problem = problems.first_local;
+        (facts.region_problems, facts.member_problems) = (problems.of_regions, problems.of_members);
+        let mut health = self.health();
+        if problems.lines.is_empty() {
+            self.omit_rejoin_progress(&mut health);
+        }
         let cluster = ClusterStatus {
             map: (*self.map).clone(),
             replicas: self.replicas(),
             links: self.with_true_lag(self.links_shown()),
             problems: problems.lines,
-            health: Some(self.health()),
+            health: Some(health),
         };
         Status::new(cluster, Some(facts))
     }

@@ -21,53 +21,61 @@ const NAMED_MAX: usize = 8;
 /// How the lines about link states begin. Their first `": "` follows the name of the peer.
 const LINK_PREFIX: &str = "link to cluster ";
 
-/// What a check is about. A switchover ignores the second kind, which may be its very reason.
-#[derive(PartialEq)]
+/// What a check is about. A switchover ignores the last two kinds, which may be its very reason.
 enum Topic {
     Local,
+    /// What a cluster also reports while its members start.
+    Members,
+    Links,
     Regions,
+    Data,
 }
 
 type Check = fn(&State, &mut Vec<String>);
 
 const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::bootstrap_problems),
-    (Topic::Local, State::silence_problems),
+    (Topic::Members, State::silence_problems),
     (Topic::Local, State::foreign_problems),
     (Topic::Local, State::storage_problems),
-    (Topic::Local, State::leader_problems),
+    (Topic::Members, State::leader_problems),
     (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
     (Topic::Local, State::script_problems),
     (Topic::Local, State::archive_problems),
-    (Topic::Regions, State::restore_problems),
+    (Topic::Data, State::restore_problems),
     (Topic::Local, State::replacement_problems),
-    (Topic::Local, State::replica_problems),
+    (Topic::Members, State::replica_problems),
     (Topic::Local, State::failure_problems),
     (Topic::Local, State::placement_problems),
-    (Topic::Local, State::syncer_problems),
+    (Topic::Members, State::syncer_problems),
     (Topic::Local, State::stuck_problems),
     (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
     (Topic::Local, |state, lines| state.peer_problems(lines, false)),
-    (Topic::Regions, State::size_limit_problems),
-    (Topic::Regions, State::incomplete_problems),
+    (Topic::Data, State::size_limit_problems),
+    (Topic::Data, State::incomplete_problems),
     (Topic::Regions, State::home_problems),
     (Topic::Regions, State::failover_problems),
     (Topic::Regions, State::level_problems),
-    (Topic::Local, State::link_problems),
-    (Topic::Local, State::lag_problems),
-    (Topic::Regions, |state, lines| state.audit_problems(lines, true)),
+    (Topic::Links, State::link_problems),
+    (Topic::Links, State::lag_problems),
+    (Topic::Data, |state, lines| state.audit_problems(lines, true)),
     (Topic::Local, |state, lines| state.audit_problems(lines, false)),
-    (Topic::Local, State::pd_problems),
+    (Topic::Members, State::pd_problems),
     (Topic::Local, |state, lines| lines.extend(state.users_problem())),
     (Topic::Local, |state, lines| lines.extend_from_slice(&state.live.definitions.problems)),
     (Topic::Local, State::certificate_problems),
 ];
 
+#[derive(Default)]
 pub(super) struct Problems {
     pub lines: Vec<String>,
-    /// The index of the first line with [`Topic::Local`].
+    /// The index of the first line that blocks a switchover.
     pub first_local: Option<usize>,
+    /// The indexes of the lines with [`Topic::Links`] or [`Topic::Regions`].
+    pub of_regions: Vec<usize>,
+    /// The indexes of the lines with [`Topic::Members`].
+    pub of_members: Vec<usize>,
 }
 
 impl State {
@@ -75,13 +83,20 @@ impl State {
     pub(super) fn problems(&self) -> Problems {
         if let Some(reason) = self.behind() {
             // Every other problem would be out of date.
-            return Problems { lines: vec![reason], first_local: Some(0) };
+            return Problems { lines: vec![reason], first_local: Some(0), ..Problems::default() };
         }
         let (mut lines, mut first_local) = (Vec::new(), None);
+        let (mut of_regions, mut of_members) = (Vec::new(), Vec::new());
         for (topic, check) in CHECKS {
             let start = lines.len();
             check(self, &mut lines);
-            if *topic == Topic::Local && lines.len() > start {
+            let shown = start..lines.len().min(PROBLEMS_MAX);
+            match topic {
+                Topic::Links | Topic::Regions => of_regions.extend(shown),
+                Topic::Members => of_members.extend(shown),
+                Topic::Local | Topic::Data => {}
+            }
+            if !matches!(topic, Topic::Regions | Topic::Data) && lines.len() > start {
                 first_local.get_or_insert(start.min(PROBLEMS_MAX));
             }
         }
@@ -90,7 +105,7 @@ impl State {
             lines.truncate(PROBLEMS_MAX);
             lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
-        Problems { lines, first_local }
+        Problems { lines, first_local, of_regions, of_members }
     }
 
     fn bootstrap_problems(&self, lines: &mut Vec<String>) {

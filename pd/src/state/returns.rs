@@ -8,7 +8,9 @@
 //! gone back, so that an incomplete standby can refill itself.
 
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{LinkOp, LinkReason, PdRequest, PeerCluster, Standing};
+use flotilla_topology::api::{
+    ClusterHealth, Facts, LinkOp, LinkReason, PdRequest, PeerCluster, Standing,
+};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::expected_return_notice;
 use std::collections::BTreeMap;
@@ -30,7 +32,19 @@ pub(super) type Notices = BTreeMap<String, Arc<ReturnReport>>;
 pub(super) struct ReturnReport {
     at_ms: u64,
     lines: Vec<String>,
-    pub(super) rejoining: bool,
+    stage: ReturnStage,
+}
+
+/// How far a PD is in its cluster's automatic return. Unless it is idle, its first notice says so.
+/// The others are about its cut-off files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReturnStage {
+    /// No peer expects the cluster, or this PD does not lead.
+    Idle,
+    /// It is rejoining the cluster, and needs no operator so far.
+    Rejoining,
+    /// It needs an operator.
+    Blocked,
 }
 
 impl State {
@@ -83,7 +97,14 @@ impl State {
             // The peer only checks its permission: there is no fence to lift.
             return Ok(Done::Plan { lines: Vec::new(), done: false });
         }
-        self.request(0, request)
+        match request {
+            PdRequest::Link { peer, op: LinkOp::Merge, dry_run: false }
+                if self.behind().is_none() =>
+            {
+                self.merge_changes(&peer)
+            }
+            request => self.request(0, request),
+        }
     }
 
     /// A live peer to which the link of an automatic namespace has stopped, because it lost state.
@@ -105,14 +126,14 @@ impl State {
         &mut self,
         pd: String,
         lines: &[String],
-        rejoining: bool,
+        stage: ReturnStage,
     ) -> Done {
         let (now_ms, known) = (self.live.now_ms, &mut self.live.return_notices);
         known.retain(|name, it| *name != pd && now_ms - it.at_ms < NOTICES_KEPT_MS);
         if known.len() < REPORTERS_MAX {
             let cut = |line: &String| line.chars().take(NOTICE_CHARS_MAX).collect();
             let lines = lines.iter().take(NOTICES_MAX).map(cut).collect();
-            known.insert(pd, Arc::new(ReturnReport { at_ms: now_ms, lines, rejoining }));
+            known.insert(pd, Arc::new(ReturnReport { at_ms: now_ms, lines, stage }));
         }
         Done::Plain
     }
@@ -130,7 +151,28 @@ impl State {
         lines.extend(self.return_reports().flat_map(|report| report.lines.clone()));
     }
 
-    pub(super) fn return_reports(&self) -> impl Iterator<Item = &Arc<ReturnReport>> {
+    pub(super) fn is_rejoining(&self) -> bool {
+        self.return_reports().any(|it| it.stage == ReturnStage::Rejoining)
+    }
+
+    pub(super) fn note_return(&self, facts: &mut Facts) {
+        facts.rejoining = self.is_rejoining();
+        facts.may_rejoin = self.return_reports().all(|it| it.stage != ReturnStage::Blocked);
+        facts.settling = self.live.settling.lasts(self.live.now_ms);
+        facts.cut_off_files = self
+            .return_reports()
+            .any(|it| it.lines.len() > usize::from(it.stage != ReturnStage::Idle));
+    }
+
+    /// For a cluster without problems. A rejoin reports its last step until it has seen live links
+    /// for some seconds.
+    pub(super) fn omit_rejoin_progress(&self, health: &mut ClusterHealth) {
+        for report in self.return_reports().filter(|it| it.stage == ReturnStage::Rejoining) {
+            health.notices.retain(|notice| report.lines.first() != Some(notice));
+        }
+    }
+
+    fn return_reports(&self) -> impl Iterator<Item = &Arc<ReturnReport>> {
         self.live.return_notices.values().filter(|it| self.live.now_ms - it.at_ms < NOTICES_KEPT_MS)
     }
 }

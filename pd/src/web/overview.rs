@@ -4,7 +4,7 @@
 use crate::state::summary;
 use flotilla_topology::api::{LinkState, PeerLink, Standing, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
-use flotilla_topology::regions::{Crisis, CrisisKind, Regions};
+use flotilla_topology::regions::{Crisis, CrisisKind, Regions, Summary};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +15,8 @@ pub struct Overview {
     pub pd: String,
     /// The overall health summary.
     pub verdict: Verdict,
+    /// The three answers; `None` unless this PD leads.
+    pub summary: Option<Summary>,
     /// What an operator must act on, the most urgent first.
     pub crises: Vec<Crisis>,
     /// This cluster first, then its peers.
@@ -172,9 +174,14 @@ pub fn overview(pd: &str, sources: Vec<Source>) -> Overview {
             links.extend(link_between(from, to));
         }
     }
-    let crises = Regions::of(clusters.iter().filter_map(ClusterView::current)).crises();
+    let regions = Regions::of(clusters.iter().filter_map(ClusterView::current));
+    let crises = regions.crises();
+    let silent = clusters.iter().filter(|it| it.asked && it.current().is_none());
+    let silent = Vec::from_iter(silent.map(|it| it.name.clone()));
+    let summary = clusters.first().and_then(ClusterView::current).map(|_| regions.summary(&silent));
+    drop(regions);
     let verdict = verdict(&clusters, &links, crises.first());
-    Overview { pd: pd.to_owned(), verdict, crises, clusters, links }
+    Overview { pd: pd.to_owned(), verdict, summary, crises, clusters, links }
 }
 
 fn look_into(source: Source, here: bool) -> ClusterView {
@@ -471,14 +478,16 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
     say(Level::Ok, format!("All links{whose} live. Worst lag {lag}."))
 }
 
-/// A duration with two or three digits that matter.
+/// A duration with two or three digits that matter, rounded as by `seconds` in `page/format.js`.
 fn duration(seconds: f64) -> String {
+    let tenths = |value: f64| (value * 10.0).round() / 10.0;
+    let short = |value: f64| if value < 9.95 { tenths(value) } else { value.round() };
     match seconds {
         s if s < 0.000_95 => "under 1 ms".to_owned(),
-        s if s < 0.995 => format!("{:.0} ms", s * 1000.0),
-        s if s < 59.5 => format!("{s:.1} s"),
-        s if s < 3_570.0 => format!("{:.0} min", s / 60.0),
-        s => format!("{:.1} h", s / 3600.0),
+        s if s < 0.999_5 => format!("{} ms", short(s * 1000.0)),
+        s if s < 59.95 => format!("{} s", tenths(s)),
+        s if s < 3_570.0 => format!("{} min", short(s / 60.0)),
+        s => format!("{} h", short(s / 3600.0)),
     }
 }
 

@@ -32,14 +32,30 @@ pub struct Facts {
     pub expected_returns: Vec<ClusterId>,
     /// What the fences of those failovers leave out.
     pub spared: Vec<Spared>,
+    /// By the peer's name, the `merge_epoch` of the last `link merge`, which compares all rows.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub operator_merges: BTreeMap<String, u64>,
     /// This cluster is rejoining its peers by itself, and needs no operator so far.
     pub rejoining: bool,
+    /// This PD would begin such a rejoin if a peer expected it: it knows of no obstacle.
+    pub may_rejoin: bool,
+    /// This cluster has only just started, regained contact with a peer, or advanced in a rejoin.
+    /// Elections and reconnects are then no faults. Only a voter reports it.
+    pub settling: bool,
+    /// A PD keeps a file with writes that such a rejoin has undone.
+    pub cut_off_files: bool,
     /// What the nodes have kept from before rewinds, oldest first.
     pub rewind_checkpoints: Vec<super::RewindCheckpoint>,
     /// The policy of each namespace with a home.
     pub failover: BTreeMap<String, FailoverPolicy>,
     /// This cluster's takeovers that lost no acknowledged write, until the old home is live again.
     pub lossless_takeovers: Vec<LosslessTakeover>,
+    /// For their namespaces, the last cold start of any group here, if all groups have reported.
+    pub cold_starts: BTreeMap<String, Hlc>,
+    /// The namespaces that a standby would take over if their home were lost now.
+    pub protected: Vec<String>,
+    /// The voters that this PD does not hear.
+    pub unheard_voters: BTreeSet<ClusterId>,
     /// By namespace, the version of the last policy that `--manual --force` has set here.
     pub forced_policies: BTreeMap<String, u64>,
     /// The automatic homes in this cluster that hold their lease.
@@ -66,6 +82,10 @@ pub struct Facts {
     /// The index of the first problem that is not about homes, restores or fenced peers. Such a
     /// problem blocks a switchover.
     pub first_local_problem: Option<usize>,
+    /// The indexes of the problems that are about links, homes, votes and fenced peers.
+    pub region_problems: Vec<usize>,
+    /// The indexes of the problems that a cluster also has while its members start.
+    pub member_problems: Vec<usize>,
     /// The size and load of each group that a node has reported, by id.
     pub groups: Vec<super::GroupLoad>,
     /// The disk of each node as of its last heartbeat, by name. A node that is down is listed too.

@@ -78,9 +78,13 @@ impl Transfer {
 
 impl fmt::Display for Transfer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.label(), format_size(self.done_bytes))?;
+        let size = |bytes: u64| match self.total_bytes.unwrap_or(self.done_bytes) < (1 << 20) {
+            true => format!("{} KiB", bytes.div_ceil(1024)),
+            false => format_size(bytes),
+        };
+        write!(f, "{}{}", self.label(), size(self.done_bytes))?;
         if let Some(total) = self.total_bytes {
-            write!(f, " of about {}", format_size(total))?;
+            write!(f, " of about {}", size(total))?;
         }
         write!(f, ", {}", Transfer::format_eta(self.eta_seconds))
     }
@@ -197,5 +201,8 @@ mod tests {
         assert!(shown(0, Some(8)).ends_with("0.0 MiB of about 8.0 MiB, ETA unknown"));
         assert!(shown(4, None).ends_with(": 4.0 MiB, ETA unknown"));
         assert!(shown(9, Some(8)).ends_with("9.0 MiB of about 9.0 MiB, ETA 0 s"));
+        let small = Transfer::new(TransferKind::FullSync, GroupId(3), "west".into());
+        let small = small.at(100, Some(4096), Duration::ZERO).to_string();
+        assert!(small.contains(": 1 KiB of about 4 KiB,"), "{small}");
     }
 }

@@ -3,7 +3,7 @@
 use super::remedy::Steps;
 use super::{Action, Defect, Question, Regions, Remedy};
 use crate::api::{ClusterStatus, HomeState};
-use crate::database::join_names;
+use crate::database::{expand_name, join_names};
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -31,10 +31,25 @@ pub struct Crisis {
     pub kind: CrisisKind,
     /// The namespaces in that state.
     pub namespaces: Vec<String>,
-    /// The state, its cause and the remedy, in two sentences. Names and commands are in backticks.
+    /// The state, its cause and the remedy, in whole sentences. Names and commands are in backticks.
     pub text: String,
     /// The remedy for programs.
     pub remedy: Remedy,
+    /// The length of the first sentence of `text`.
+    #[serde(skip)]
+    state_len: usize,
+}
+
+impl Crisis {
+    /// The sentence with the state and its cause.
+    pub(super) fn state(&self) -> &str {
+        &self.text[..self.state_len]
+    }
+
+    /// The remedy in words.
+    pub(super) fn advice(&self) -> &str {
+        self.text[self.state_len..].trim_start()
+    }
 }
 
 /// A crisis of one namespace.
@@ -55,8 +70,9 @@ impl Finding {
             CrisisKind::OutOfSync => format!("A copy of `{names}` is out of date"),
         };
         let (advice, remedy) = self.remedy.worded(|name| regions.node_to_repair(name));
-        let text = format!("{state}: {}. {advice}", self.cause);
-        Crisis { kind: self.kind, namespaces, text, remedy }
+        let state = format!("{state}: {}.", self.cause);
+        let text = format!("{state} {advice}");
+        Crisis { kind: self.kind, namespaces, text, remedy, state_len: state.len() }
     }
 }
 
@@ -64,12 +80,7 @@ impl Regions<'_> {
     /// The crises, the most urgent first. They all name the same next step, because a failover or a
     /// rejoin concerns a whole cluster.
     pub fn crises(&self) -> Vec<Crisis> {
-        let mut namespaces: Vec<&str> = Vec::new();
-        for info in self.statuses.values().flat_map(|status| &status.map.namespaces) {
-            if info.spec.synced && !namespaces.contains(&info.spec.name.as_str()) {
-                namespaces.push(&info.spec.name);
-            }
-        }
+        let namespaces = self.namespaces(|info| info.spec.synced);
         let mut found: Vec<(Finding, &str)> =
             namespaces.into_iter().filter_map(|name| Some((self.finding(name)?, name))).collect();
         found.sort_by_key(|(finding, name)| (finding.kind, self.home(name).is_none()));
@@ -119,6 +130,8 @@ impl Regions<'_> {
         let own = self.statuses.get(&home).filter(|own| self.is_open(own, namespace))?;
         // Reports are a second old, so in a switchover both ends of a live link may seem open.
         let is_rival = |other: &&ClusterStatus| match other.home(namespace) {
+            // Its lease has expired, even if its PD has yet to hear that, as after a freeze.
+            Some(_) if self.was_outvoted(other.map.cluster, home, namespace) => false,
             Some(_) => self.is_open(other, namespace) && own.has_fenced(other.map.cluster),
             None => {
                 let mut links = own.links.iter().filter(|link| link.peer == other.map.cluster);
@@ -133,37 +146,66 @@ impl Regions<'_> {
         Some(Finding { kind: CrisisKind::TwoHomes, cause, remedy: self.rejoin(rival.map.cluster) })
     }
 
+    /// Whether `home` has replaced a cluster by a vote, and both still write only under a lease.
+    fn was_outvoted(&self, id: ClusterId, home: ClusterId, namespace: &str) -> bool {
+        let needs_lease = |id| self.policy_at(id, namespace).is_some_and(|it| it.automatic);
+        self.is_expected(id) && needs_lease(id) && needs_lease(home)
+    }
+
     fn stopped(&self, home: ClusterId, namespace: &str) -> Option<Finding> {
         let (cause, remedy) = match self.condition(home, namespace).cause(Question::Write)? {
             Defect::Unreported | Defect::Standby | Defect::Opening => {
                 self.awaited(home, namespace)?
             }
             Defect::NoLease => self.lacks_votes(home, namespace)?,
-            defect @ Defect::Unconfirmed => {
-                let repair = self.fewer_copies(namespace).map(|finding| finding.remedy);
-                (
-                    defect.to_string(),
-                    repair.unwrap_or_else(|| Steps::Do(self.to_start(|_| true), None)),
-                )
+            defect @ Defect::Unconfirmed => (defect.to_string(), self.unconfirmed(home, namespace)),
+            // From one side of a partition, the home may only seem lost. Waiting would never end.
+            defect @ (Defect::Unreachable | Defect::Leaderless | Defect::Stalled)
+                if self.is_protected(home, namespace) =>
+            {
+                let cause = format!("{defect}, and a standby takes over by itself if it is lost");
+                (cause, Steps::Do(Some(self.name(home)), None))
             }
             defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
         let mut cause = format!("the home `{}` {cause}", self.name(home));
-        let was_alone = self.facts.values().flat_map(|it| &it.alone).any(|it| it == namespace);
-        if was_alone && matches!(remedy, Steps::Do(_, Some(Action::Failover(..)))) {
+        let moves = matches!(&remedy, Steps::Do(_, Some(Action::Failover(to, _))) if *to != self.name(home));
+        if moves && self.is_alone(namespace) {
             cause.push_str(", and a failover cuts off the writes that it acknowledged alone");
         }
         Some(Finding { kind: CrisisKind::WritesStopped, cause, remedy })
     }
 
+    /// The remedy for a strict home whose writes no peer confirms.
+    fn unconfirmed(&self, home: ClusterId, namespace: &str) -> Steps {
+        let steps = match self.fewer_copies(namespace) {
+            Some(finding) => finding.remedy,
+            None => Steps::Do(self.to_start(|_| true), self.to_resume(|_| true)),
+        };
+        let Steps::Do(Some(start), action) = steps else { return steps };
+        // Naming a set that is split would also move a home.
+        let exists =
+            |name: &str| self.statuses.values().any(|it| it.map.namespace_named(name).is_some());
+        let is_here = |name: &str| self.home(name).is_some_and(|it| it.home.cluster == home);
+        let set = self
+            .policy_at(home, namespace)
+            .and_then(|it| it.set.as_deref())
+            .filter(|set| expand_name(set, exists).iter().map(String::as_str).all(is_here));
+        let other = Action::DropStrict(set.unwrap_or(namespace).to_owned(), self.name(home));
+        Steps::Either(start, action, Box::new(other))
+    }
+
     /// The cluster for whose confirmation an opening home waits in vain.
     fn awaited(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
         let own = self.statuses.get(&home)?;
-        let awaited = own.home(namespace)?.waits_for.iter().copied();
+        // The groups learn of a takeover's fence a moment after its assignment.
+        let is_replaced = |id: ClusterId| own.has_fenced(id) && self.is_expected(id);
+        let awaited = own.home(namespace)?.waits_for.iter().copied().filter(|id| !is_replaced(*id));
         let unlinked = awaited.clone().find(|id| own.has_lost_link(*id));
         let worst = self.worst(awaited.map(|id| (id, self.defect(id, namespace))));
         let (id, defect) = worst.or(unlinked.map(|id| (id, Defect::Unreachable)))?;
         let remedy = match defect {
+            _ if self.returns_by_itself(id) => self.rejoin(id),
             _ if worst.is_none() => Steps::Do(self.to_start(|it| !self.is_fenced(it)), None),
             Defect::LostState | Defect::Rewinding | Defect::Absent | Defect::Incomplete => {
                 self.repair(id, namespace)
@@ -294,28 +336,6 @@ impl Regions<'_> {
         }
     }
 
-    fn rejoin(&self, id: ClusterId) -> Steps {
-        let mut homes = self.others(id).flat_map(ClusterStatus::homes);
-        let name = self.name(id);
-        if let Some(rival) = self.rival(id) {
-            return Steps::Do(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
-        }
-        let start = self.to_start(|it| it == id || !self.is_fenced(it));
-        let fencing = || self.others(id).filter(|other| other.has_fenced(id));
-        let is_expected = fencing().count() > 0
-            && fencing().all(|it| self.facts[&it.map.cluster].expected_returns.contains(&id));
-        let has_begun = self.facts.get(&id).is_some_and(|own| own.rejoining);
-        if has_begun || (is_expected && start.is_some()) {
-            return Steps::Do(start, None);
-        }
-        let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
-            || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
-        Steps::Do(
-            start,
-            Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }),
-        )
-    }
-
     /// Whether a cluster's PD answers, a syncer runs, and its groups have leaders.
     pub(super) fn runs(&self, id: ClusterId) -> bool {
         self.statuses.get(&id).is_some_and(|status| {
@@ -334,7 +354,13 @@ impl Regions<'_> {
         };
         let down = needed.iter().find(|id| !self.runs(**id));
         let isolated = needed.iter().filter(|id| dead_links(id) > 0);
-        let isolated = isolated.max_by_key(|id| (dead_links(id), self.is_fenced(**id)));
+        // Of the two ends of one dead link, the one that the others have left behind.
+        let is_away = |id: ClusterId| self.others(id).any(|other| other.awaits(id));
+        let lacks_majority =
+            |id: ClusterId| self.facts.get(&id).is_some_and(|it| !it.absent_voters.is_empty());
+        let isolated = isolated.max_by_key(|id| {
+            (dead_links(id), self.is_fenced(**id), is_away(**id), lacks_majority(**id))
+        });
         down.or(isolated).map(|id| self.name(*id))
     }
 

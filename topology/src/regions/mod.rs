@@ -9,8 +9,12 @@ mod condition;
 mod crisis;
 mod history;
 mod incomplete;
+mod loss;
+mod next_step;
 mod observe;
 mod remedy;
+mod returns;
+mod summary;
 #[cfg(test)]
 mod tests;
 
@@ -19,10 +23,14 @@ pub use after::{Change, Consequence, Vote};
 pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
 pub use history::{AtRisk, History};
+pub use loss::Takeover;
+pub use next_step::NextStep;
 pub use remedy::{Action, Remedy};
+pub use summary::{Severity, Statement, Summary};
 
 use crate::api::{
-    ClusterStatus, Facts, LinkReason, LinkState, LinkStatus, NamespaceHome, NamespaceInfo, Status,
+    ClusterStatus, Facts, FailoverPolicy, LinkReason, LinkState, LinkStatus, NamespaceHome,
+    NamespaceInfo, Status,
 };
 use crate::ids::{ClusterId, GroupId};
 use crate::refusal::RefusalKind;
@@ -36,6 +44,8 @@ pub const KNOWN_LAG_MAX_MS: u64 = 60_000;
 pub struct Regions<'a> {
     statuses: BTreeMap<ClusterId, &'a ClusterStatus>,
     facts: BTreeMap<ClusterId, Facts>,
+    /// The names of those that are left out, because their PD has lost its store.
+    lost_stores: Vec<String>,
 }
 
 impl ClusterStatus {
@@ -94,10 +104,13 @@ impl<'a> Regions<'a> {
     }
 
     fn with(all: impl Iterator<Item = (&'a ClusterStatus, Facts)>) -> Regions<'a> {
-        let current = all.filter(|(_, facts)| !facts.store_lost);
-        let (statuses, facts) =
-            current.map(|(it, facts)| ((it.map.cluster, it), (it.map.cluster, facts))).unzip();
-        Regions { statuses, facts }
+        let (lost, current): (Vec<_>, Vec<_>) = all.partition(|(_, facts)| facts.store_lost);
+        let lost_stores = lost.iter().map(|(it, _)| it.map.name.clone()).collect();
+        let (statuses, facts) = current
+            .into_iter()
+            .map(|(it, facts)| ((it.map.cluster, it), (it.map.cluster, facts)))
+            .unzip();
+        Regions { statuses, facts, lost_stores }
     }
 
     /// The name of a cluster.
@@ -113,20 +126,50 @@ impl<'a> Regions<'a> {
         self.statuses.values().copied().filter(is_linked)
     }
 
+    /// The names of some namespaces of any cluster, each once.
+    fn namespaces(&self, is_wanted: impl Fn(&NamespaceInfo) -> bool) -> Vec<&'a str> {
+        let mut names: Vec<&'a str> = Vec::new();
+        for info in self.statuses.values().copied().flat_map(|status| &status.map.namespaces) {
+            if is_wanted(info) && !names.contains(&info.spec.name.as_str()) {
+                names.push(&info.spec.name);
+            }
+        }
+        names
+    }
+
+    fn policy_at(&self, id: ClusterId, namespace: &str) -> Option<&FailoverPolicy> {
+        self.facts.get(&id)?.failover.get(namespace)
+    }
+
+    /// Whether any voter knows that the home has stopped waiting for another region.
+    fn is_alone(&self, namespace: &str) -> bool {
+        self.facts.values().flat_map(|it| &it.alone).any(|it| it == namespace)
+    }
+
+    /// Whether a standby finds that the loss of the home would lead to a takeover.
+    fn is_protected(&self, home: ClusterId, namespace: &str) -> bool {
+        let standbys = self.facts.iter().filter(|(id, _)| **id != home && !self.is_fenced(**id));
+        standbys.flat_map(|(_, facts)| &facts.protected).any(|it| it == namespace)
+    }
+
     fn is_fenced(&self, id: ClusterId) -> bool {
         self.others(id).any(|other| other.has_fenced(id))
     }
 
     /// The clusters that have fenced or cut off this one. If two have done that to each other, the
-    /// later home stands.
+    /// later home stands. The view of a cluster that a third one has replaced is out of date.
     fn excluders(&self, id: ClusterId, namespace: &str) -> Vec<&'a ClusterStatus> {
         let excludes =
             |at: &ClusterStatus, id| at.has_fenced(id) || at.cut_off_ms(id, namespace).is_some();
         let is_overruled = |other: &ClusterStatus| {
-            let own = self.statuses.get(&id).filter(|own| excludes(own, other.map.cluster));
-            own.is_some_and(|own| {
-                let homes = [*own, other].map(|it| Some(it.map.home_named(namespace)?.home));
-                homes[0].max(homes[1]).is_some_and(|home| home.cluster == id)
+            self.statuses.iter().any(|(&by, &at)| {
+                let homes = [at, other].map(|it| Some(it.map.home_named(namespace)?.home));
+                excludes(at, other.map.cluster)
+                    && by != other.map.cluster
+                    && match homes[0].max(homes[1]) {
+                        Some(home) => home.cluster == by && (by == id || !self.is_fenced(by)),
+                        None => by != id && !self.is_fenced(by),
+                    }
             })
         };
         self.others(id).filter(|other| excludes(other, id) && !is_overruled(other)).collect()

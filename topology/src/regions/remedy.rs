@@ -26,6 +26,10 @@ pub enum Action {
     Sync(String, String),
     /// Create this namespace in the first cluster, with its home in the second.
     Create(NamespaceInfo, String, String),
+    /// Resume the link to the first cluster, which the second one has paused.
+    Resume(String, String),
+    /// Let this namespace, or set of databases, accept writes that only this home has.
+    DropStrict(String, String),
 }
 
 impl Action {
@@ -45,6 +49,10 @@ impl Action {
             Action::Fence(name) => add(&["link", "fence", name]),
             Action::DropLease(name, at) => {
                 add(&["namespace", "home", name, at, "--manual", "--force"])
+            }
+            Action::Resume(peer, at) => add(&["link", "resume", peer, "--cluster", at]),
+            Action::DropStrict(name, at) => {
+                add(&["namespace", "home", name, at, "--auto", "--no-strict"])
             }
             Action::Sync(name, at) => add(&["namespace", "sync", name, "--cluster", at]),
             Action::Create(NamespaceInfo { spec, options, .. }, at, home) => {
@@ -87,6 +95,15 @@ pub struct Remedy {
     pub start: Option<String>,
     /// The arguments of the `flotilla` command to run.
     pub command: Option<Vec<String>>,
+    /// The same as a type.
+    #[serde(skip)]
+    pub action: Option<Action>,
+    /// The arguments of a command that lets a strict home write without waiting for `start`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alternative: Option<Vec<String>>,
+    /// Every command would give up data, so none is named, and waiting does not help.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_choice: bool,
 }
 
 /// What a crisis advises.
@@ -94,6 +111,8 @@ pub struct Remedy {
 pub(super) enum Steps {
     /// What to bring back, and what to run then.
     Do(Option<String>, Option<Action>),
+    /// As `Do`, or else the last command, which accepts writes with one copy.
+    Either(String, Option<Action>, Box<Action>),
     /// Move the homes to an older copy, which is the only one left.
     Fallback(Action),
     /// Each copy lacks something, so any command would give up data.
@@ -110,11 +129,16 @@ impl Steps {
             ),
             None => format!("Bring `{name}` back"),
         };
+        let restart = |name: &str, action: Option<&Action>| match action {
+            Some(action) => format!("{}, then run {action}.", bring_back(name)),
+            None => format!("{}.", bring_back(name)),
+        };
         let text = match &self {
-            Steps::Do(Some(name), Some(action)) => {
-                format!("{}, then run {action}.", bring_back(name))
-            }
-            Steps::Do(Some(name), None) => format!("{}.", bring_back(name)),
+            Steps::Do(Some(name), action) => restart(name, action.as_ref()),
+            Steps::Either(name, action, other) => format!(
+                "{} To accept writes with one copy until then, run {other}.",
+                restart(name, action.as_ref())
+            ),
             Steps::Do(None, Some(action @ Action::Failover(..))) => {
                 format!("If it is lost, run {action}.")
             }
@@ -125,11 +149,14 @@ impl Steps {
                 "No copy has everything: see \"Incomplete copies\" in the manual.".to_owned()
             }
         };
-        let (start, action) = match self {
-            Steps::Do(start, action) => (start, action),
-            Steps::Fallback(action) => (None, Some(action)),
-            Steps::Choose => (None, None),
+        let needs_choice = self == Steps::Choose;
+        let (start, action, alternative) = match self {
+            Steps::Do(start, action) => (start, action, None),
+            Steps::Either(start, action, other) => (Some(start), action, Some(other.words())),
+            Steps::Fallback(action) => (None, Some(action), None),
+            Steps::Choose => (None, None, None),
         };
-        (text, Remedy { start, command: action.map(|it| it.words()) })
+        let command = action.as_ref().map(Action::words);
+        (text, Remedy { start, command, action, alternative, needs_choice })
     }
 }

@@ -1,4 +1,5 @@
 mod after;
+mod takeovers;
 
 use super::*;
 use crate::api::{

@@ -83,6 +83,14 @@ fn the_runbook_and_a_needless_fence_both_lead_to_the_remedy_that_works() {
     demo.ctl(&["kill", "east"]);
     demo.redis("west", 0).becomes(&["SET", "k", "new"], "OK");
     crisis(&demo, "cut off by a failover. Bring `east` back.");
+    let text =
+        demo.status_says("and accepts its writes.\nloss:   The takeover of `default` lost no");
+    assert!(text.starts_with("writes: `west` took over `default` from `east` at "), "{text}");
+    assert!(!text.contains("may hold writes that were cut off"), "{text}");
+    demo.status_says("\nnext:   Bring `east` back.\n");
+    demo.status_says("no step of their own:\n  problem: cluster `east` is fenced");
+    let code = |name: &str| demo.tool(&["status", "--cluster", name]).status.code();
+    assert_eq!([code("west"), code("east")], [Some(1), Some(3)]);
     let fenced = demo.does(&["link", "fence", "east", "--cluster", "west"]);
     assert!(fenced.contains("the crisis in `flotilla status"), "{fenced}");
     demo.ctl(&["restart", "east"]);
@@ -132,6 +140,13 @@ fn the_home_flags_a_standby_that_was_wiped() {
     demo.moves_home(&["namespace", "home", "default", "east"]);
     demo.redis("east", 0).call(&["SET", "k", "v"]);
     demo.verify_equal();
+    let west =
+        demo.does(&["status", "--cluster", "west", "--groups", "--wait", "--timeout", "90s"]);
+    assert!(west.contains("(id 2): 1 node, 1 group,") && !west.contains("(id 1)"), "{west}");
+    for words in ["group 1 (namespace default): ", "disk of west-n1: "] {
+        assert!(west.contains(words), "{west}");
+    }
+    assert_eq!(demo.tool(&["status", "--cluster", "south", "--wait"]).status.code(), Some(2));
     demo.kill_west().iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     demo.restart_west();
     crisis(&demo, "`west` was wiped");

@@ -143,6 +143,7 @@ fn a_takeover_spares_the_namespaces_that_it_does_not_move() {
     let mut manual = demo.redis("east", 0);
     manual.call(&["SELECT", "2"]);
     manual.becomes(&["SET", "k", "v"], "OK");
+    demo.status_says("next:   Run `flotilla link resume east --cluster west`.");
     demo.does(&["link", "resume", "east", "--cluster", "west"]);
     west.becomes(&["GET", "session"], "alice");
     west.call(&["SELECT", "2"]);
@@ -162,6 +163,7 @@ fn a_strict_home_refuses_writes_that_no_other_region_would_have() {
     demo.status_says("the home `east` is strict");
     demo.ctl(&["kill", "east"]);
     refuses(&demo, "west", "NOREPLICAS");
+    demo.status_says("until then, run `flotilla namespace home default west --auto --no-strict`");
     demo.does(&["namespace", "home", "default", "west", "--auto", "--no-strict"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "kept");

@@ -23,7 +23,8 @@ fn lose_east<'a>(demo: &Demo, survivors: &[&'a str]) -> &'a str {
 
 /// Waits until east is a healthy standby, and returns the files that the status names.
 fn saved_files_of_standby(demo: &Demo, home: &str) -> Vec<PathBuf> {
-    demo.does(&["status", "--wait", "--timeout", "90s"]);
+    let healthy = demo.does(&["status", "--wait", "--timeout", "90s"]);
+    assert!(!healthy.contains("rejoining as a standby"), "{healthy}");
     let mut east = demo.redis("east", 0);
     assert_eq!(east.call(&["EXISTS", "kept", "after"]), "2");
     assert_eq!(east.call(&["EXISTS", "lost"]), "0");

@@ -55,6 +55,12 @@ impl Voter {
         lost.collect()
     }
 
+    /// Whether the gossip of another voter has arrived lately.
+    pub fn hears(&self, voter: ClusterId, now_ms: u64) -> bool {
+        let mut heard = self.watches.values().filter_map(|watch| watch.heard.get(&voter));
+        heard.any(|it| now_ms < it.at_ms + LEASE_MS)
+    }
+
     /// The state of every namespace that the voter has a record of.
     pub fn status(&self, names: &Names, now_ms: u64) -> FailoverStatus {
         let all = self.records.iter().zip(self.watches.values());

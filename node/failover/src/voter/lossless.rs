@@ -2,6 +2,7 @@
 
 use super::{Takeover, Voter};
 use flotilla_topology::api::LosslessTakeover;
+use flotilla_topology::stamp::Hlc;
 
 impl Voter {
     /// Call it for a takeover that [`Voter::campaign`] has just returned. The majority that voted
@@ -21,9 +22,17 @@ impl Voter {
         }
         let mut it = LosslessTakeover::default();
         (it.namespace, it.from, it.policy) = (namespace.clone(), *replaces, guard.version);
-        for seen in watch.clusters.get(&self.me)?.all_groups(now_ms)? {
-            it.started = it.started.max(seen.group.progress.as_ref()?.started());
-        }
+        it.started = self.last_cold_start(namespace)?;
         Some(it)
+    }
+
+    /// The last cold start of any group in the voter's own cluster, if all have reported.
+    pub fn last_cold_start(&self, namespace: &str) -> Option<Hlc> {
+        let own = self.watches.get(namespace)?.clusters.get(&self.me)?;
+        let mut last = Hlc::ZERO;
+        for seen in own.groups.values() {
+            last = last.max(seen.group.progress.as_ref()?.started());
+        }
+        (own.groups.len() >= own.partitions.max(1) as usize).then_some(last)
     }
 }

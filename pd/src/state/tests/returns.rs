@@ -83,11 +83,15 @@ fn the_notices_of_a_pd_are_shown_while_it_repeats_them() {
     let mut world = east();
     let is_shown = |world: &World| world.state.health().notices.contains(&"saved".to_owned());
     world.input(Input::ReturnNotices {
-        rejoining: true,
+        stage: ReturnStage::Rejoining,
         pd: "p2".into(),
         lines: vec!["saved".into()],
     });
-    world.input(Input::ReturnNotices { rejoining: true, pd: "p1".into(), lines: Vec::new() });
+    world.input(Input::ReturnNotices {
+        stage: ReturnStage::Rejoining,
+        pd: "p1".into(),
+        lines: Vec::new(),
+    });
     assert!(is_shown(&world) && world.state.status().facts.rejoining);
     world.pass(6_000, &["n1", "n2", "n3"], &[]);
     assert!(!is_shown(&world) && !world.state.status().facts.rejoining);
@@ -105,4 +109,28 @@ fn a_takeovers_fence_spares_a_namespace_until_it_moves_or_an_operator_fences() {
         assert_eq!(world.state.status().facts.spared, []);
     }
     assert_eq!(World::after_takeover().state.status().facts.spared, []);
+}
+
+#[test]
+fn the_progress_of_a_rejoin_is_shown_only_beside_problems() {
+    let mut world = east();
+    world.register_syncer("s1");
+    world.beat(&["n1", "n2", "n3"], &["s1"]);
+    for group in world.held("s1") {
+        let (group, learner) = (group.group, group.learner);
+        world.ask(PdRequest::LearnerReady { name: "s1".into(), group, learner });
+    }
+    let report = |world: &mut World, stage: ReturnStage| {
+        world.input(Input::ReturnNotices { stage, pd: "p1".into(), lines: vec!["step".into()] });
+        let status = world.state.status();
+        let is_shown = status.health.iter().flat_map(|it| &it.notices).any(|it| it == "step");
+        (is_shown, status.facts.may_rejoin, status.facts.cut_off_files)
+    };
+    assert_eq!(report(&mut world, ReturnStage::Rejoining), (false, true, false));
+    assert_eq!(report(&mut world, ReturnStage::Blocked), (true, false, false));
+    assert_eq!(report(&mut world, ReturnStage::Idle), (true, true, true));
+    world.fence_west_until_return();
+    assert_eq!(report(&mut world, ReturnStage::Rejoining), (true, true, false));
+    let status = world.state.status();
+    assert!(status.problems[status.facts.region_problems[0]].contains("`west` is fenced"));
 }

@@ -1,0 +1,174 @@
+//! Whether an acknowledged write was lost or is at risk.
+//!
+//! Only a [`LosslessTakeover`] that still holds supports the claim that nothing was lost. Every
+//! other sentence names a doubt, or says how new writes are protected.
+
+use super::summary::Sentence;
+use super::{Defect, Question, Regions, Severity, Statement};
+use crate::api::{ClusterStatus, HomeState, LosslessTakeover};
+use crate::ids::ClusterId;
+use serde::Serialize;
+
+/// A home that has opened without the old one, by a vote or by an operator's failover.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Takeover {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The name of the old home.
+    pub from: String,
+    /// The name of the new home.
+    pub to: String,
+    /// When the new home went on without the old one, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// The new home is known to have every acknowledged write. If not, it may still have them all.
+    pub lossless: bool,
+}
+
+impl Regions<'_> {
+    /// Whether a takeover by `home` still counts as lossless: its copy has no defect, and the old
+    /// home does not report that an operator let it write without its lease. The caller compares
+    /// [`LosslessTakeover::started`].
+    pub fn upholds(&self, home: ClusterId, takeover: &LosslessTakeover) -> bool {
+        let old = self.facts.get(&takeover.from);
+        let forced = old.and_then(|it| it.forced_policies.get(&takeover.namespace));
+        forced < Some(&takeover.policy) && self.defect(home, &takeover.namespace).is_none()
+    }
+
+    /// Whether `home` has every write that `from` acknowledged, provided that it has opened.
+    fn is_lossless(&self, home: ClusterId, from: ClusterId, namespace: &str) -> bool {
+        let Some(facts) = self.facts.get(&home) else { return false };
+        facts.lossless_takeovers.iter().any(|it| {
+            (it.from, it.namespace.as_str()) == (from, namespace)
+                && facts.cold_starts.get(namespace).is_some_and(|last| *last <= it.started)
+                && self.upholds(home, it)
+        })
+    }
+
+    pub(super) fn takeover(&self, namespace: &str) -> Option<Takeover> {
+        let known = self.home(namespace)?;
+        let (home, from) = (known.home.cluster, known.failed_over_from?);
+        let own = self.statuses.get(&home).filter(|own| own.awaits(from))?;
+        // With three regions, the home has the other survivor's writes only once it is open.
+        own.home(namespace).filter(|it| it.state == HomeState::Open)?;
+        Some(Takeover {
+            namespace: namespace.to_owned(),
+            from: self.name(from),
+            to: self.name(home),
+            at_ms: own.cut_off_ms(from, namespace)?,
+            lossless: self.is_lossless(home, from, namespace),
+        })
+    }
+
+    pub(super) fn describe_loss(
+        &self,
+        loss: &mut Statement,
+        namespaces: &[&str],
+        takeovers: &[Takeover],
+    ) {
+        loss.push_each(namespaces, |name| {
+            let takeover = takeovers.iter().find(|it| it.namespace == name);
+            let clusters = self.clusters().into_iter();
+            clusters.filter_map(|id| self.past_loss(id, name, takeover)).collect()
+        });
+        if let Some(name) = self.keeps_cut_off_file() {
+            let sentence = format!("`{name}` keeps a file of writes that a takeover has undone.");
+            loss.push(Severity::Warn, &sentence);
+        }
+        loss.push_each(namespaces, |name| vec![self.risk(name)]);
+    }
+
+    /// The name of a cluster whose PD has saved writes in an automatic return.
+    pub(super) fn keeps_cut_off_file(&self) -> Option<String> {
+        self.facts.iter().find(|(_, facts)| facts.cut_off_files).map(|(id, _)| self.name(*id))
+    }
+
+    /// What one cluster's absence or damage means for the writes acknowledged so far.
+    fn past_loss(
+        &self,
+        id: ClusterId,
+        namespace: &str,
+        takeover: Option<&Takeover>,
+    ) -> Option<Sentence> {
+        let name = self.name(id);
+        let home = self.home(namespace).map(|known| known.home.cluster);
+        let (level, head, tail) = match self.defect(id, namespace)? {
+            // The mark outlasts the rejoin for a moment.
+            Defect::CutOff if !home.is_none_or(|home| self.may_await(home, id)) => return None,
+            Defect::CutOff if takeover.is_some_and(|it| it.lossless && it.from == name) => {
+                (Severity::Ok, "The takeover of", " lost no acknowledged write".to_owned())
+            }
+            Defect::CutOff if home.is_some_and(|home| self.is_lossless(home, id, namespace)) => {
+                (Severity::Warn, "The takeover of", " has not finished".to_owned())
+            }
+            Defect::CutOff => {
+                let tail = format!(" may be missing: the home has moved without `{name}`");
+                (Severity::Bad, "Acknowledged writes to", tail)
+            }
+            Defect::LostState | Defect::Incomplete => {
+                let tail = format!(" may be missing in `{name}`, which has lost data");
+                (Severity::Bad, "Acknowledged writes to", tail)
+            }
+            _ => return None,
+        };
+        Some(Sentence::new(level, head, tail))
+    }
+
+    fn may_await(&self, home: ClusterId, id: ClusterId) -> bool {
+        self.statuses.get(&home).is_none_or(|own| home == id || own.awaits(id))
+    }
+
+    /// What the loss of a region would do to recent writes.
+    fn risk(&self, namespace: &str) -> Sentence {
+        let usual = |tail: &str| Sentence::new(Severity::Ok, "Writes to", tail);
+        let mut linked = self.statuses.values().filter(|it| !it.map.peers.is_empty());
+        if !linked.any(|it| it.synced(namespace).is_some()) {
+            return usual(" are kept in one cluster");
+        }
+        let home = self.home(namespace).map(|known| known.home.cluster);
+        if home.is_some_and(|home| self.waits_for_a_peer(home, namespace)) {
+            return usual(" are acknowledged once two regions have them");
+        }
+        let exposed = self.clusters().into_iter().filter(|id| match home {
+            Some(home) if home != *id => false,
+            _ => self.is_alone(namespace) || !self.replicates(*id, namespace),
+        });
+        let exposed = Vec::from_iter(exposed.map(|id| self.name(id)));
+        if exposed.is_empty() {
+            return usual(" replicate asynchronously: only those within the lag are at risk");
+        }
+        let tail = format!(" are at risk: they may be only in `{}`", exposed.join("` or `"));
+        Sentence::new(Severity::Warn, "Recent writes to", tail)
+    }
+
+    /// Whether a home is known to acknowledge no write alone.
+    fn waits_for_a_peer(&self, home: ClusterId, namespace: &str) -> bool {
+        let mut theirs = self.facts.values().filter_map(|it| it.failover.get(namespace));
+        let policy = self.policy_at(home, namespace).or_else(|| theirs.next());
+        let Some(policy) = policy.filter(|it| it.waits) else { return false };
+        let has_standby = || self.replicates(home, namespace) || self.is_protected(home, namespace);
+        !self.is_alone(namespace) && (policy.strict || has_standby())
+    }
+
+    /// Whether a cluster's writes, if it has any, flow to a copy in which they would survive.
+    fn replicates(&self, id: ClusterId, namespace: &str) -> bool {
+        let Some(own) = self.statuses.get(&id) else { return self.defect(id, namespace).is_none() };
+        let receives = |peer: ClusterId| {
+            serves(own, peer, namespace)
+                && self.condition(peer, namespace).obstacle(Question::Survive).is_none()
+        };
+        match own.map.namespace_named(namespace) {
+            Some(info) => info.spec.synced && own.map.peers.iter().any(|peer| receives(peer.id)),
+            None => self.home(namespace).is_none(),
+        }
+    }
+}
+
+/// Whether a peer gets the log of every group of a namespace.
+fn serves(own: &ClusterStatus, peer: ClusterId, namespace: &str) -> bool {
+    let mut groups = own.groups_of(namespace);
+    for link in own.links.iter().filter(|it| it.peer == peer && it.state.is_served()) {
+        groups.remove(&link.group);
+    }
+    groups.is_empty()
+}

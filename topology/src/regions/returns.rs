@@ -1,0 +1,90 @@
+//! What a cluster needs in order to rejoin: nothing but time, a process, a link or a command.
+
+use super::remedy::Steps;
+use super::{Action, Regions};
+use crate::api::{ClusterStatus, Standing};
+use crate::ids::ClusterId;
+
+impl ClusterStatus {
+    /// Whether this cluster has fenced a peer, and has not counted it as live since.
+    pub(super) fn awaits(&self, peer: ClusterId) -> bool {
+        self.map.peer(peer).is_some_and(|it| it.standing != Standing::Live)
+    }
+}
+
+impl Regions<'_> {
+    /// The next step for a cluster that must rejoin.
+    pub(super) fn rejoin(&self, id: ClusterId) -> Steps {
+        let name = self.name(id);
+        if let Some(rival) = self.rival(id) {
+            return Steps::Do(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
+        }
+        let is_needed = |it: ClusterId| it == id || !self.is_fenced(it);
+        let is_automatic = self.returns_by_itself(id);
+        let start = match is_automatic {
+            true => self.blocks_return(id, is_needed),
+            false => self.to_start(is_needed),
+        };
+        let resume = self.to_resume(is_needed);
+        if resume.is_some() || is_automatic || (self.is_expected(id) && start.is_some()) {
+            return Steps::Do(start, resume);
+        }
+        let mut homes = self.others(id).flat_map(ClusterStatus::homes);
+        let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
+            || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
+        Steps::Do(
+            start,
+            Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }),
+        )
+    }
+
+    /// Whether some peers await a cluster, and all of them let it rejoin without an operator.
+    pub(super) fn is_expected(&self, id: ClusterId) -> bool {
+        let awaiting = || self.others(id).filter(|other| other.awaits(id));
+        awaiting().count() > 0
+            && awaiting().all(|it| self.facts[&it.map.cluster].expected_returns.contains(&id))
+    }
+
+    /// Whether a cluster's PD is rejoining it, or is about to. That PD begins once it sees a broken
+    /// link to a peer that expects it.
+    pub(super) fn returns_by_itself(&self, id: ClusterId) -> bool {
+        let (Some(own), Some(facts)) = (self.statuses.get(&id), self.facts.get(&id)) else {
+            return false;
+        };
+        let will_ask = |other: &ClusterStatus| {
+            let peer = other.map.cluster;
+            let is_broken = own.links.iter().any(|it| it.peer == peer && !it.state.is_served());
+            other.awaits(id) && !own.has_fenced(peer) && (is_broken || facts.settling)
+        };
+        facts.rejoining
+            || (facts.may_rejoin && self.is_expected(id) && self.others(id).any(will_ask))
+    }
+
+    /// The cluster without which an automatic return cannot go on.
+    fn blocks_return(
+        &self,
+        id: ClusterId,
+        is_needed: impl Fn(ClusterId) -> bool,
+    ) -> Option<String> {
+        let facts = &self.facts[&id];
+        if facts.settling {
+            // Elections and reconnects are part of a return.
+            let is_down =
+                |it: &ClusterId| self.facts.get(it).is_none_or(|it| !it.needs_repair.is_empty());
+            let down = self.clusters().into_iter().find(|it| is_needed(*it) && is_down(it));
+            return down.map(|it| self.name(it));
+        }
+        let is_isolated = self
+            .others(id)
+            .any(|at| at.awaits(id) && facts.unheard_voters.contains(&at.map.cluster));
+        self.to_start(is_needed).or_else(|| is_isolated.then(|| self.name(id)))
+    }
+
+    /// The command that resumes a paused link between two clusters that are needed.
+    pub(super) fn to_resume(&self, is_needed: impl Fn(ClusterId) -> bool) -> Option<Action> {
+        self.statuses.values().filter(|at| is_needed(at.map.cluster)).find_map(|at| {
+            let peer = at.map.peers.iter().find(|peer| peer.paused && is_needed(peer.id))?;
+            Some(Action::Resume(peer.name.clone(), at.map.name.clone()))
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! The three answers with which the status and the dashboard begin: where writes go, whether an
+//! acknowledged write was lost or is at risk (`loss`), and what to do (`next_step`).
+
+use super::{Crisis, CrisisKind, NextStep, Question, Regions, Takeover};
+use crate::api::ClusterStatus;
+use crate::database::join_names;
+use crate::ids::ClusterId;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The last second that RFC 3339 can express.
+const TIME_MAX_SECONDS: u64 = 253_402_300_799;
+
+/// What an operator needs to know first.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// Where writes go.
+    pub writes: Statement,
+    /// Whether an acknowledged write was lost or is at risk.
+    pub loss: Statement,
+    /// The one thing to do.
+    pub next: Statement,
+    /// The same for programs.
+    pub step: NextStep,
+    /// The takeovers and failovers whose old home has not rejoined.
+    pub takeovers: Vec<Takeover>,
+    /// By cluster name, the indexes of the problems that need no step of their own.
+    pub consequences: BTreeMap<String, Vec<usize>>,
+}
+
+/// One answer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Statement {
+    /// That of its worst sentence.
+    pub level: Severity,
+    /// Whole sentences. Names and commands are in backticks.
+    pub text: String,
+}
+
+/// How much attention a [`Statement`] needs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Severity {
+    /// All is as configured.
+    Ok,
+    /// Something is degraded or unknown.
+    Warn,
+    /// Writes fail, or acknowledged ones may be missing.
+    Bad,
+}
+
+/// A sentence about one namespace, whose name belongs between `head` and `tail`.
+#[derive(PartialEq)]
+pub(super) struct Sentence {
+    level: Severity,
+    head: String,
+    tail: String,
+}
+
+impl Sentence {
+    pub(super) fn new(level: Severity, head: impl Into<String>, tail: impl Into<String>) -> Self {
+        Sentence { level, head: head.into(), tail: tail.into() }
+    }
+}
+
+impl Statement {
+    /// Appends a sentence.
+    pub(super) fn push(&mut self, level: Severity, sentence: &str) {
+        self.level = self.level.max(level);
+        if !self.text.is_empty() {
+            self.text.push(' ');
+        }
+        self.text.push_str(sentence);
+    }
+
+    /// Appends each different sentence once, with the names of all its namespaces.
+    pub(super) fn push_each(&mut self, namespaces: &[&str], say: impl Fn(&str) -> Vec<Sentence>) {
+        let mut folded: Vec<(Sentence, Vec<&str>)> = Vec::new();
+        for &name in namespaces {
+            for sentence in say(name) {
+                match folded.iter_mut().find(|(known, _)| *known == sentence) {
+                    Some((_, names)) => names.push(name),
+                    None => folded.push((sentence, vec![name])),
+                }
+            }
+        }
+        for (Sentence { level, head, tail }, names) in folded {
+            self.push(level, &format!("{head} `{}`{tail}.", join_names(names)));
+        }
+    }
+}
+
+impl Regions<'_> {
+    /// `silent` has the names of the clusters that were asked and have not answered.
+    pub fn summary(&self, silent: &[String]) -> Summary {
+        let (crises, namespaces) = (self.crises(), self.namespaces(|_| true));
+        let takeovers = Vec::from_iter(namespaces.iter().filter_map(|name| self.takeover(name)));
+        let mut writes = Statement { level: Severity::Ok, text: String::new() };
+        let mut loss = writes.clone();
+        if self.statuses.is_empty() {
+            writes.push(Severity::Warn, "Unknown: no PD answers with a current store.");
+            loss.push(Severity::Warn, "Unknown.");
+        } else if namespaces.is_empty() {
+            writes.push(Severity::Warn, "No namespace exists.");
+            loss.push(Severity::Ok, "There is no data.");
+        }
+        self.describe_writes(&mut writes, &namespaces, &crises, &takeovers);
+        self.describe_loss(&mut loss, &namespaces, &takeovers);
+        let consequences = self.consequences(&crises);
+        let (step, next) = self.next_step(crises.first(), &consequences, silent);
+        Summary { writes, loss, next, step, takeovers, consequences }
+    }
+
+    fn describe_writes(
+        &self,
+        writes: &mut Statement,
+        namespaces: &[&str],
+        crises: &[Crisis],
+        takeovers: &[Takeover],
+    ) {
+        let mut working = namespaces.to_vec();
+        for crisis in crises.iter().filter(|it| it.kind < CrisisKind::OneCopy) {
+            writes.push(Severity::Bad, crisis.state());
+            working.retain(|name| !crisis.namespaces.iter().any(|it| it == name));
+        }
+        writes.push_each(&working, |name| match self.home(name) {
+            Some(known) => vec![self.writes_to_home(known.home.cluster, name, takeovers)],
+            None => self.writes_without_home(name),
+        });
+    }
+
+    fn writes_to_home(&self, home: ClusterId, namespace: &str, takeovers: &[Takeover]) -> Sentence {
+        let name = self.name(home);
+        let awaits_lease = self.policy_at(home, namespace).is_some_and(|it| it.automatic)
+            && !self.facts[&home].leased.iter().any(|it| it == namespace);
+        let obstacle = match self.condition(home, namespace).obstacle(Question::Write) {
+            Some(defect) => Some(defect.to_string()),
+            None => awaits_lease.then(|| "is waiting for its lease".to_owned()),
+        };
+        if let Some(why) = obstacle {
+            return Sentence::new(
+                Severity::Warn,
+                "The home of",
+                format!(" is `{name}`, which {why}"),
+            );
+        }
+        let Some(Takeover { from, .. }) = takeovers.iter().find(|it| it.namespace == namespace)
+        else {
+            return Sentence::new(Severity::Ok, "Writes to", format!(" go to `{name}`"));
+        };
+        // Namespaces that have moved together share one sentence.
+        let together = takeovers.iter().filter(|it| it.from == *from && it.to == name);
+        let seconds = together.map(|it| it.at_ms / 1000).fold(TIME_MAX_SECONDS, u64::min);
+        let at = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(seconds));
+        let tail = format!(" from `{from}` at {at}, and accepts its writes");
+        Sentence::new(Severity::Ok, format!("`{name}` took over"), tail)
+    }
+
+    fn writes_without_home(&self, namespace: &str) -> Vec<Sentence> {
+        let (mut working, mut failing) = (Vec::new(), Vec::new());
+        for at in self.statuses.values() {
+            match self.commits(at, namespace) {
+                Some(true) => working.push(at.map.name.as_str()),
+                Some(false) => failing.push(at.map.name.as_str()),
+                None => {}
+            }
+        }
+        let say = |level: Severity, head: &str, verb: &str, names: &[&str]| {
+            let tail = format!(" {verb} `{}`", names.join("` and `"));
+            (!names.is_empty()).then(|| Sentence::new(level, head, tail))
+        };
+        let fail = say(Severity::Bad, "Some writes to", "fail in", &failing);
+        fail.into_iter().chain(say(Severity::Ok, "Writes to", "go to", &working)).collect()
+    }
+
+    /// Whether all groups of a namespace, synced or not, commit. `None` if the cluster lacks it.
+    fn commits(&self, at: &ClusterStatus, namespace: &str) -> Option<bool> {
+        let id = at.map.namespace_named(namespace)?.id;
+        let stalled = &self.facts[&at.map.cluster].stalled;
+        Some(at.map.groups_of(id).all(|group| {
+            !stalled.contains(&group.id)
+                && !at.health.iter().any(|health| health.leaderless.contains(&group.id))
+        }))
+    }
+}

@@ -1,0 +1,235 @@
+//! What an operator is told through a takeover and a return.
+
+use super::{EAST, GROUP, NOW_MS, WEST, assign, health, healthy, stop_link, take_over};
+use crate::api::{
+    CutOff, FailoverPolicy, HomeState, IncompleteGroup, LinkReason, LinkState, LosslessTakeover,
+    PeerCluster, Standing, Status,
+};
+use crate::ids::ClusterId;
+use crate::regions::{Action, CrisisKind, NextStep, Regions, Severity, Summary};
+use crate::stamp::Hlc;
+
+const NORTH: ClusterId = ClusterId(3);
+const FAILBACK: &str = "Run `flotilla failback --to east`.";
+
+fn summary(all: &[&Status]) -> Summary {
+    Regions::of(all.iter().copied()).summary(&[])
+}
+
+fn advice(all: &[&Status]) -> String {
+    summary(all).next.text
+}
+
+fn policy(at: &mut Status) -> &mut FailoverPolicy {
+    at.facts.failover.entry("jobs".into()).or_default()
+}
+
+/// East is the automatic home, and waits for west.
+fn automatic() -> [Status; 2] {
+    let [mut east, mut west] = healthy();
+    for (at, state) in [(&mut east, HomeState::Open), (&mut west, HomeState::ReadOnly)] {
+        assign(at, EAST, state);
+        *policy(at) = FailoverPolicy { automatic: true, waits: true, ..Default::default() };
+        at.facts.may_rejoin = true;
+    }
+    east.facts.leased = vec!["jobs".into()];
+    [east, west]
+}
+
+/// West has taken over without loss. East runs again, and has not begun its return.
+fn replaced() -> [Status; 2] {
+    let [mut east, mut west] = automatic();
+    take_over(&mut west);
+    west.map.homes[0].failed_over_from = Some(EAST);
+    west.links[0].state = LinkState::Fenced;
+    west.facts.leased = std::mem::take(&mut east.facts.leased);
+    west.facts.alone = vec!["jobs".into()];
+    west.facts.lossless_takeovers =
+        vec![LosslessTakeover { namespace: "jobs".into(), from: EAST, policy: 7, started: Hlc(5) }];
+    west.facts.cold_starts.insert("jobs".into(), Hlc(5));
+    assign(&mut east, WEST, HomeState::ReadOnly);
+    stop_link(&mut east, LinkState::Refused, LinkReason::SenderFenced);
+    [east, west]
+}
+
+#[test]
+fn the_summary_says_where_writes_go_and_how_they_are_protected() {
+    let [mut east, west] = healthy();
+    let it = summary(&[&east, &west]);
+    assert_eq!(it.writes.text, "Writes to `jobs` go to `east` and `west`.");
+    assert!(it.loss.text.contains("replicate asynchronously"), "{it:?}");
+    assert_eq!((it.step, it.loss.level), (NextStep::Nothing, Severity::Ok));
+    east.links[0].state = LinkState::Disconnected;
+    health(&mut east).leaderless.push(GROUP);
+    let it = summary(&[&east, &west]);
+    assert!(it.writes.text.starts_with("Some writes to `jobs` fail in `east`."), "{it:?}");
+    assert!(it.loss.text.ends_with("they may be only in `east` or `west`."), "{it:?}");
+
+    let [east, west] = automatic();
+    let it = summary(&[&east, &west]);
+    assert_eq!(it.writes.text, "Writes to `jobs` go to `east`.");
+    assert_eq!(it.loss.text, "Writes to `jobs` are acknowledged once two regions have them.");
+}
+
+#[test]
+fn a_silent_pd_a_lost_store_and_a_saved_file_are_not_passed_over() {
+    let [mut east, west] = healthy();
+    assert_eq!(Regions::of([&west]).summary(&["east".into()]).step, NextStep::Repair);
+    east.facts.cut_off_files = true;
+    assert_eq!(summary(&[&east, &west]).loss.level, Severity::Warn);
+    east.facts.store_lost = true;
+    assert_eq!(advice(&[&east, &west]), "See the first problem of `east`.");
+    assert_eq!(summary(&[&east]).loss.text, "Unknown.");
+}
+
+#[test]
+fn a_lossless_takeover_leads_the_summary_and_explains_only_its_own_problems() {
+    let [_, mut west] = replaced();
+    west.problems = ["disk", "fenced", "alone"].map(String::from).into();
+    west.facts.region_problems = vec![1, 2];
+    west.facts.unheard_voters.insert(EAST);
+    let it = summary(&[&west]);
+    assert_eq!(
+        it.writes.text,
+        "`west` took over `jobs` from `east` at 2023-11-14T22:13:20Z, and accepts its writes."
+    );
+    assert_eq!(
+        it.loss.text,
+        "The takeover of `jobs` lost no acknowledged write. Recent writes to `jobs` are at risk: \
+         they may be only in `west`."
+    );
+    assert_eq!((it.step, it.next.text.as_str()), (NextStep::Remedy, "Bring `east` back."));
+    assert_eq!(it.consequences["west"], [1, 2]);
+    west.facts.unheard_voters.insert(ClusterId(9));
+    assert!(summary(&[&west]).consequences.is_empty(), "the witness is lost too");
+}
+
+#[test]
+fn no_takeover_is_called_lossless_without_proof() {
+    let claims = |change: fn(&mut Status, &mut Status)| {
+        let [mut east, mut west] = replaced();
+        change(&mut east, &mut west);
+        let it = summary(&[&east, &west]);
+        it.loss.text.contains("lost no") || it.takeovers.iter().any(|it| it.lossless)
+    };
+    assert!(claims(|_, _| ()));
+    assert!(!claims(|_, west| west.facts.lossless_takeovers.clear()));
+    assert!(!claims(|_, west| west.facts.cold_starts.clear()));
+    assert!(!claims(|_, west| west.facts.cold_starts = [("jobs".into(), Hlc(6))].into()));
+    assert!(!claims(|_, west| west.facts.incomplete.push(IncompleteGroup::new(GROUP, false))));
+    assert!(!claims(|_, west| health(west).homes[0].state = HomeState::Opening));
+    assert!(!claims(|east, _| east.facts.forced_policies = [("jobs".into(), 8)].into()));
+}
+
+#[test]
+fn no_failover_is_advised_while_a_takeover_is_possible_or_running() {
+    let [_, mut west] = automatic();
+    west.links[0].state = LinkState::Disconnected;
+    assert_eq!(advice(&[&west]), "If it is lost, run `flotilla failover --to west`.");
+    west.facts.protected = vec!["jobs".into()];
+    assert_eq!(advice(&[&west]), "Bring `east` back.");
+
+    let [east, mut west] = replaced();
+    health(&mut west).homes[0].state = HomeState::Opening;
+    health(&mut west).homes[0].waits_for = vec![EAST];
+    assert_eq!(advice(&[&west]), "Bring `east` back.");
+    west.map.peers[0].standing = Standing::Returning;
+    assert_eq!(advice(&[&east, &west]), "Wait.");
+}
+
+#[test]
+fn an_automatic_return_needs_an_operator_only_if_it_is_stuck() {
+    let [mut east, mut west] = replaced();
+    assert_eq!(advice(&[&east, &west]), "Wait.", "it is about to begin");
+    east.facts.unheard_voters.insert(WEST);
+    assert_eq!(advice(&[&east, &west]), "Bring `east` back.");
+    east.facts.unheard_voters.clear();
+    east.facts.may_rejoin = false;
+    assert_eq!(advice(&[&east, &west]), FAILBACK);
+
+    // The new incarnation reopens the groups and the connections.
+    (east.facts.may_rejoin, east.facts.rejoining, east.facts.settling) = (true, true, true);
+    west.map.peers[0].standing = Standing::Returning;
+    west.links[0].state = LinkState::Disconnected;
+    health(&mut east).leaderless.push(GROUP);
+    assert_eq!(advice(&[&east, &west]), "Wait.");
+    health(&mut east).leaderless.clear();
+    east.facts.settling = false;
+    assert_eq!(advice(&[&east, &west]), "Bring `east` back.", "the link has stayed down");
+
+    // The crisis has ended, but the home still writes alone.
+    west.map.peers[0].standing = Standing::Live;
+    health(&mut west).homes[0].cut_off.clear();
+    west.problems = vec!["alone".into()];
+    west.facts.region_problems = vec![0];
+    assert_eq!(summary(&[&east, &west]).step, NextStep::Wait);
+    east.facts.rejoining = false;
+    assert_eq!(summary(&[&east, &west]).step, NextStep::Repair);
+}
+
+#[test]
+fn a_thawed_home_is_a_second_home_only_if_it_needs_no_lease() {
+    let ([mut east, _], [_, west]) = (automatic(), replaced());
+    east.facts.settling = true;
+    assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::OneCopy);
+    assert_eq!(advice(&[&east, &west]), "Wait.");
+    policy(&mut east).automatic = false;
+    assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::TwoHomes);
+}
+
+#[test]
+fn a_paused_link_is_resumed_before_any_rejoin() {
+    let [mut east, west] = replaced();
+    east.map.peers[0].paused = true;
+    for is_automatic in [true, false] {
+        (east.facts.may_rejoin, east.facts.rejoining) = (is_automatic, is_automatic);
+        assert_eq!(advice(&[&east, &west]), "Run `flotilla link resume west --cluster east`.");
+    }
+    east.map.peers[0].paused = false;
+    assert_eq!(advice(&[&east, &west]), FAILBACK);
+}
+
+#[test]
+fn a_strict_home_without_its_standby_has_two_choices() {
+    let [east, mut west] = replaced();
+    west.facts.unconfirmed = vec!["jobs".into()];
+    assert_eq!(
+        advice(&[&west]),
+        "Bring `east` back. To accept writes with one copy until then, run `flotilla namespace \
+         home jobs west --auto --no-strict`."
+    );
+    let remedy = Regions::of([&west]).crises().remove(0).remedy;
+    assert!(remedy.command.is_none() && remedy.alternative.is_some(), "{remedy:?}");
+    assert_eq!(advice(&[&east, &west]), "Wait.");
+
+    west.map.namespaces[0].spec.name = "3".into();
+    health(&mut west).homes[0].namespace = "3".into();
+    west.facts.unconfirmed = vec!["3".into()];
+    west.facts.failover.entry("3".into()).or_default().set = Some("0-15".into());
+    assert!(advice(&[&west]).ends_with("home 0-15 west --auto --no-strict`."));
+}
+
+#[test]
+fn the_old_view_of_a_fenced_region_accuses_no_other() {
+    // West died while east was returning, and an operator has failed over to north.
+    let ([mut east, _], [_, mut west]) = (healthy(), replaced());
+    assign(&mut east, NORTH, HomeState::ReadOnly);
+    east.map.peers[0].standing = Standing::Fenced;
+    health(&mut east).homes[0].cut_off.push(CutOff { cluster: WEST, at_ms: NOW_MS + 1 });
+    let mut north = east.clone();
+    north.map.cluster = NORTH;
+    north.map.name = "north".into();
+    health(&mut north).homes[0].state = HomeState::Open;
+    let peer = |id, name: &str| PeerCluster { id, name: name.into(), ..Default::default() };
+    north.map.peers.push(peer(EAST, "east"));
+    east.map.peers.push(peer(NORTH, "north"));
+    west.map.peers.push(peer(NORTH, "north"));
+    for (standing, home) in [(Standing::Fenced, WEST), (Standing::Returning, NORTH)] {
+        assign(&mut west, home, HomeState::Closing);
+        health(&mut west).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
+        west.map.peers[0].standing = standing;
+        let crisis = Regions::of([&east, &west, &north]).crises().remove(0);
+        assert_eq!(crisis.kind, CrisisKind::OutOfSync);
+        assert_eq!(crisis.remedy.action, Some(Action::Failback("west".into())));
+    }
+}
