@@ -1,7 +1,9 @@
 //! Home namespaces: switchovers, failovers, failbacks, and how clients find the home.
 
+mod advice;
 mod alone_after;
 pub mod automatic;
+mod changed_keys;
 mod conditions;
 pub mod cut_off;
 mod damaged_members;

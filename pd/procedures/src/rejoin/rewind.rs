@@ -140,7 +140,8 @@ pub async fn prepare(
         homes.push(home);
     }
     let saved = save(rejoin, snapshot, due, &path, report).await?;
-    report.say(format!("saved {} records to {}", saved.records, saved.file));
+    let noun = if saved.records == 1 { "record" } else { "records" };
+    report.say(format!("saved {} {noun} to {}", saved.records, saved.file));
     if saved.records > 0 {
         report.say(saved.acknowledged.advice(&saved.file));
     }
@@ -185,9 +186,8 @@ fn lossless_takeover<'a>(
 ) -> Option<&'a LosslessTakeover> {
     let mut known = all.statuses.get(&survivor)?.facts.lossless_takeovers.iter();
     let takeover = known.find(|it| it.from == cluster && it.namespace == namespace)?;
-    let forced = all.statuses.get(&cluster)?.facts.forced_policies.get(namespace);
-    let is_intact = all.regions().defect(survivor, namespace).is_none();
-    (is_intact && forced < Some(&takeover.policy)).then_some(takeover)
+    (all.statuses.contains_key(&cluster) && all.regions().upholds(survivor, takeover))
+        .then_some(takeover)
 }
 
 /// The survivors' assignment, raised above one that only the rejoining cluster has heard of.
