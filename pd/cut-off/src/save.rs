@@ -176,8 +176,14 @@ impl Source<'_> {
         }
     }
 
-    async fn save(&self, theirs: &[Basis], file: &mut NewFile, progress: &Progress) -> anyhow::Result<()> {
-        let (mut scan, mut keys, mut last) = (self.rows.scan_beyond(theirs).await?, Vec::new(), None);
+    async fn save(
+        &self,
+        theirs: &[Basis],
+        file: &mut NewFile,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let (mut scan, mut keys, mut last) =
+            (self.rows.scan_beyond(theirs).await?, Vec::new(), None);
         while let Some(rows) = scan.next_rows().await? {
             for row in rows.iter().filter(|row| self.is_cut_off(row)) {
                 // A copy, because the row's key would keep the whole response in memory.
