@@ -52,9 +52,11 @@ fn status_names_the_cap_and_the_option_that_protects_the_home_again() {
     demo.refuses(&words(&format!("{advice} --wait-regions 0")), "needs --wait-regions 1");
 
     demo.ctl(&["cut", "east", "west"]);
-    fill(&mut demo.redis("east", 0), 0..1, VALUE_BYTES);
+    // The outcome of the first write is unknown if the voters are slow to record the mark.
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["SET", "alone", "now"], "OK");
     await_alone(&demo);
-    (1..50).for_each(|n| fill(&mut demo.redis("east", 0), n..n + 1, VALUE_BYTES));
+    (0..50).for_each(|n| fill(&mut east, n..n + 1, VALUE_BYTES));
     let load = writers(&demo, Duration::from_millis(100));
     demo.ctl(&["heal"]);
     let status = demo.status_says("bandwidth cap of 8mbit");

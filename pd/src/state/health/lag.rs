@@ -31,6 +31,8 @@ enum Lag {
     Unknown,
     Syncer(f64),
     Leader(LogLag),
+    /// The syncer's figure, while the leader has long been too busy to record an acknowledgement.
+    Unrecorded(f64),
 }
 
 impl Lag {
@@ -56,18 +58,20 @@ impl Lag {
         let has_whole_log =
             link.cursor.index.saturating_sub(leader.index) >= leader.entries.saturating_sub(1);
         let is_unrecorded = link.state == LinkState::Live && (in_script || has_whole_log);
-        let acknowledged = link.cursor.index >= leader.index && (is_recent || is_unrecorded);
+        let acknowledged = link.cursor.index >= leader.index;
         let margin = if link.lag_unknown { 0.0 } else { LEADER_DELAY_SECONDS };
-        match leader.seconds > queued + margin && !acknowledged {
-            true => Lag::Leader(*leader),
-            false => Lag::Syncer(queued),
+        match leader.seconds > queued + margin && !(acknowledged && is_recent) {
+            true if !(acknowledged && is_unrecorded) => Lag::Leader(*leader),
+            true if leader.seconds > DEAF_SECONDS => Lag::Unrecorded(queued),
+            _ => Lag::Syncer(queued),
         }
     }
 
     fn seconds(self) -> Option<f64> {
         match self {
             Lag::Unknown => None,
-            Lag::Syncer(seconds) | Lag::Leader(LogLag { seconds, .. }) => Some(seconds),
+            Lag::Syncer(seconds) | Lag::Unrecorded(seconds) => Some(seconds),
+            Lag::Leader(leader) => Some(leader.seconds),
         }
     }
 }
@@ -111,6 +115,12 @@ impl State {
     pub fn group_lags(&self) -> Vec<GroupLag> {
         let lags = self.lags(&self.links()).into_iter();
         lags.map(|((group, peer), lag)| GroupLag { group, peer, seconds: lag.seconds() }).collect()
+    }
+
+    /// Groups whose leader's figure alone would make a working link count as stalled.
+    pub(super) fn unrecorded_groups(&self) -> BTreeSet<GroupId> {
+        let lags = self.lags(&self.links()).into_iter();
+        lags.filter(|(_, lag)| matches!(lag, Lag::Unrecorded(_))).map(|(key, _)| key.0).collect()
     }
 
     /// Groups whose syncer receives nothing from them.

@@ -1,11 +1,14 @@
 //! Reports scripts that keep their groups from taking writes.
+//!
+//! A script is a notice, which changes no exit code and blocks no switchover. It is a problem only
+//! in place of the stalled link that its leader's lag would otherwise show.
 
 use crate::state::State;
 use flotilla_topology::api::LongScript;
 use flotilla_topology::ids::GroupId;
 use std::collections::BTreeSet;
 
-/// A script that runs for longer is a problem. This is above the default time limit, and writes
+/// A script that runs for longer is reported. This is above the default time limit, and writes
 /// that wait are still reported within 10 s.
 const SCRIPT_MAX_SECONDS: u64 = 6;
 
@@ -16,9 +19,23 @@ impl State {
     }
 
     pub(in crate::state) fn script_problems(&self, lines: &mut Vec<String>) {
+        self.script_lines(lines, true);
+    }
+
+    pub(super) fn script_notices(&self, lines: &mut Vec<String>) {
+        self.script_lines(lines, false);
+    }
+
+    fn script_lines(&self, lines: &mut Vec<String>, problems: bool) {
+        if self.groups_in_scripts().is_empty() {
+            return;
+        }
+        let unrecorded = self.unrecorded_groups();
         for (node, load) in self.live_loads() {
-            let long = load.scripts.iter().filter(|it| it.seconds > SCRIPT_MAX_SECONDS);
-            for &LongScript { group, function, seconds, .. } in long {
+            for &LongScript { group, function, seconds, .. } in &load.scripts {
+                if seconds <= SCRIPT_MAX_SECONDS || unrecorded.contains(&group) != problems {
+                    continue;
+                }
                 let kind = if function { "function" } else { "script" };
                 lines.push(format!(
                     "writes to group {group} wait for a {kind} on node `{node}`: it has run for \

@@ -206,6 +206,18 @@ fn a_long_script_is_named_and_its_syncer_is_not_blamed() {
 }
 
 #[test]
+fn a_long_script_that_delays_no_acknowledgement_is_a_notice() {
+    for peers in [false, true] {
+        let (mut cluster, mut load) = (Cluster::new(peers), NodeLoad::default());
+        load.scripts.push(LongScript::new(GroupId(1), false, 23));
+        cluster.loads[0] = Some(load);
+        cluster.leaders_measure(0.0);
+        assert_eq!(cluster.problems(), "");
+        assert!(cluster.world.state.health().notices.concat().contains("`SCRIPT KILL`"));
+    }
+}
+
+#[test]
 fn replicas_that_trail_under_load_are_no_problem() {
     let mut cluster = Cluster::new(false);
     for round in 1..200u64 {
