@@ -9,8 +9,7 @@
 //! [`LOGS_BYTES_MIN`] while disk space is low, is each group limited to an equal share; groups
 //! below their share are unaffected.
 //!
-//! Within the same limits, nothing is purged between an automatic takeover and the old home's
-//! return, because the log then names the keys that the return must compare.
+//! Within the same limits, a group keeps what a takeover or a return needs: see `takeover_log`.
 //!
 //! None of these limits applies to a replica or peer that is behind but progresses: see `holds`.
 
@@ -21,7 +20,7 @@ use crate::process::disk::{Disk, MassDeletes};
 use crate::process::group_metrics::GroupMetrics;
 use crate::process::groups::GroupKeeper;
 use crate::process::holds::{self, Holds};
-use crate::process::mesh;
+use crate::process::{mesh, takeover_log};
 use crate::router::RoutingTable;
 use flotilla_base::ticks::next_tick;
 use flotilla_engine::rocks::Engine;
@@ -298,8 +297,8 @@ fn purge_upto(
             return None;
         }
     }
-    if !pressure.scarce && serves_a_return(keeper, group, purged) {
-        lacked = lacked.min(purged);
+    if !pressure.scarce && spared > purged {
+        lacked = lacked.min(takeover_log::wanted_after(keeper, group, backlog).unwrap_or(last));
     }
     // Entries may be large, so the peers' budget also limits the log retained for replicas.
     let lacked = lacked.min(archived).max(beyond).min(pressure.held);
@@ -310,15 +309,6 @@ fn purge_upto(
         || upto >= purged + PURGE_STEP
         || bytes(purged).saturating_sub(bytes(upto)) >= PURGE_STEP_BYTES;
     many.then_some(upto)
-}
-
-/// Whether the log still has all that happened since an automatic takeover fenced a peer.
-fn serves_a_return(keeper: &GroupKeeper, group: &Group, purged: u64) -> bool {
-    let Some(map) = keeper.routes.map().filter(|_| group.synced().is_on()) else { return false };
-    let awaited = map.peers.iter().filter(|peer| keeper.fence_scope.lock().awaits(&map, peer));
-    let awaited = Vec::from_iter(awaited);
-    !awaited.is_empty()
-        && group.acknowledged(awaited).is_ok_and(|all| all.iter().any(|(_, index)| *index > purged))
 }
 
 /// The index after which other replicas still need a log that ends at `last`. Replicas that catch

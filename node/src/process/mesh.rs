@@ -16,6 +16,8 @@ use std::time::Duration;
 
 /// The pause before PD is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often PD is asked during a return, which an operator can call off without changing the mesh.
+const RETURN_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the fences spare, with the version of the mesh for which PD has said so.
 #[derive(Default)]
@@ -41,11 +43,15 @@ pub(super) async fn watch_fences(keeper: Arc<GroupKeeper>, pd: PdClient) {
     let mut maps = pd.watch_map();
     loop {
         let known = keeper.fence_scope.lock().mesh_version;
+        let awaits_return = !keeper.fence_scope.lock().expected_returns.is_empty();
         let is_due = |map: &Arc<ClusterMap>| {
             map.mesh_version > known && map.peers.iter().any(|peer| !peer.counts())
         };
-        if maps.wait_for(|map| map.as_ref().is_some_and(is_due)).await.is_err() {
-            return;
+        let changed = async { maps.wait_for(|map| map.as_ref().is_some_and(is_due)).await.is_ok() };
+        match tokio::time::timeout(RETURN_POLL_INTERVAL, changed).await {
+            Ok(false) => return,
+            Err(_) if !awaits_return => continue,
+            Ok(true) | Err(_) => {}
         }
         let status = pd.ask(PdRequest::Status).await.ok().and_then(Response::into_status);
         if let Some(status) = status.filter(|it| !it.facts.store_lost) {

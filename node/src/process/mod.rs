@@ -25,6 +25,7 @@ mod mesh;
 mod report;
 mod security;
 mod standalone;
+mod takeover_log;
 
 pub use embedding::Embedding;
 pub use integrity::repair::{Repair, repair};

@@ -19,7 +19,7 @@ use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
 use flotilla_topology::ids::LogId;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
-use futures::future::try_join_all;
+use futures::future::join_all;
 use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -90,7 +90,10 @@ pub async fn save(
     file.bytes_max = bytes_max;
     let mut received = Vec::new();
     for some in namespaces.chunks(NAMESPACES_AT_ONCE) {
-        received.extend(try_join_all(some.iter().map(Diverged::received)).await?);
+        // An error cancels none of the others, which must release their snapshots.
+        for groups in join_all(some.iter().map(Diverged::received)).await {
+            received.push(groups?);
+        }
     }
     for (diverged, watermarks) in namespaces.iter().zip(received) {
         let Diverged { namespace, home, ref survivor, failed_over, lossless } = *diverged;

@@ -163,6 +163,8 @@ fn peers(map: &ClusterMap, settings: &Settings) -> BTreeMap<ClusterId, PeerRecor
     let present = map.peers.iter().map(|peer| PeerRecord {
         peer: PeerCluster { overdue: false, ..peer.clone() },
         added: !listed(peer.id),
+        // The map does not say who has requested the last full sync.
+        operator_merge: Some(peer.merge_epoch).filter(|epoch| *epoch > 0),
         level: map.peer_levels.get(&peer.id).copied(),
         ..PeerRecord::default()
     });

@@ -130,6 +130,8 @@ fn histories(
     trace: bool,
 ) -> (World, Result<(), Broken>) {
     let mut world = World::at_some_level(seed, trace);
+    // The seeds that are known to expose the rarest bugs depend on this.
+    world.mesh.compares_all = flaw.is_some();
     let mut end = history(&mut world, only);
     if end.is_ok() && fields::is_used_by(seed) {
         world = World::with_older_rules(seed, trace);

@@ -78,6 +78,7 @@ impl Rejoin<'_> {
         let mut snapshot = Ok(self.complete(first)?);
         let (began, mut printed) = (Instant::now(), Instant::now());
         let (mut stage, mut live_polls, mut obstacle_polls) = (Stage::Start, 0, 0);
+        let mut must_compare_all = self.force;
         loop {
             let step = match &snapshot {
                 Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
@@ -137,6 +138,9 @@ impl Rejoin<'_> {
                 }
                 Step::Refuse(_) | Step::Done(_) | Step::Wait(_) => {}
             }
+            if let (Ok(all), Stage::Raised, true) = (&snapshot, stage, must_compare_all) {
+                must_compare_all = self.compare_all_rows(all).await.is_err();
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
             snapshot = self.read().await;
         }
@@ -187,6 +191,18 @@ impl Rejoin<'_> {
             (Step::Done(_), Some(reason)) => Step::Wait(reason),
             (step, _) => step,
         })
+    }
+
+    /// A rollback that nothing has detected leaves watermarks that cover missing writes.
+    async fn compare_all_rows(&self, all: &Snapshot) -> anyhow::Result<()> {
+        for &peer in all.statuses.keys().filter(|id| **id != self.cluster) {
+            for (from, to) in [(peer, self.cluster), (self.cluster, peer)] {
+                let merge =
+                    PdRequest::Link { peer: to.to_string(), op: LinkOp::Merge, dry_run: false };
+                self.clusters.call(from, merge).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Fences here whatever the peers have fenced meanwhile, or the rejoin would wait for it.

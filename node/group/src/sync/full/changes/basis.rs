@@ -128,13 +128,13 @@ impl Basis {
         self.cold_starts.iter().any(|gap| gap.contains(watermark))
     }
 
-    /// The watermark of a group in this incarnation, or else in the last one before. That of a later
-    /// incarnation would also cover writes that were cut off.
+    /// The watermark of a group up to this incarnation. That of a later one would also cover writes
+    /// that were cut off.
     fn watermark(&self, origin: Origin, group: GroupId) -> Option<Hlc> {
         let known = self.heard.iter().filter(|it| {
             (it.origin.cluster, it.group) == (origin.cluster, group) && it.origin <= origin
         });
-        known.max_by_key(|it| it.origin).map(|it| it.closed.hlc)
+        known.map(|it| it.closed.hlc).max()
     }
 
     /// The latest groups of a cluster that own these slots, or `None` if some slot has none.

@@ -1,0 +1,73 @@
+//! The part of a log that a takeover or a return needs in order to compare only the changed keys.
+//! Without it they compare all rows, so it is kept only within the backlog budget.
+
+use crate::process::backlog::Backlog;
+use crate::process::groups::GroupKeeper;
+use flotilla_group::replica::Group;
+use flotilla_group::sync::cursor::{self, Cursors};
+use flotilla_topology::api::{BacklogBudget, ClusterMap};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::SlotRange;
+use std::time::Instant;
+
+/// A healthy standby's watermark is at most this old, and the usual tail of the log covers that.
+const USUAL_LAG_SECONDS: u64 = 3;
+
+/// The index after which the entries are wanted, if any are.
+pub(super) fn wanted_after(keeper: &GroupKeeper, group: &Group, backlog: &Backlog) -> Option<u64> {
+    let map = keeper.routes.map().filter(|_| group.synced().is_on())?;
+    let (applied, purged) = (group.applied(), group.raft.purged().index);
+    let awaited = map.peers.iter().filter(|peer| keeper.fence_scope.lock().awaits(&map, peer));
+    // Once the log has lost a part of the peer's absence, the rest is of no use.
+    if group.acknowledged(awaited).ok()?.iter().any(|(_, index)| *index > purged) {
+        return Some(purged);
+    }
+    let home = map.home_of(map.group(group.context.group)?.namespace)?.home.cluster;
+    let cursors = cursor::read_all(&group.rows()).ok()?;
+    let received_ms = least_received_ms(&map, home, &cursors, group.context.slots)?;
+    let lag_seconds = applied.clock.ms().saturating_sub(received_ms) / 1000;
+    let age = BacklogBudget { bytes: u64::MAX, age_seconds: lag_seconds + USUAL_LAG_SECONDS };
+    (lag_seconds >= USUAL_LAG_SECONDS).then(|| backlog.beyond(Instant::now(), applied.bytes, age))
+}
+
+/// The time up to which all other standbys have reported the home's writes as received.
+fn least_received_ms(
+    map: &ClusterMap,
+    home: ClusterId,
+    cursors: &Cursors,
+    slots: SlotRange,
+) -> Option<u64> {
+    let standbys = map.peers.iter().filter(|peer| peer.counts() && peer.id != home);
+    let sources = standbys.filter_map(|peer| {
+        let (newest, _) = cursors.keys().rfind(|(origin, _)| origin.cluster == peer.id)?;
+        cursor::sources_of(cursors, *newest, slots)
+    });
+    let reported = sources.flatten().flat_map(|cursor| &cursor.vector);
+    reported.filter(|(cluster, _)| *cluster == home).map(|(_, stamp)| stamp.hlc.ms()).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::sync::cursor::Cursor;
+    use flotilla_topology::api::{PeerCluster, Standing};
+    use flotilla_topology::ids::{GroupId, Incarnation, Origin};
+    use flotilla_topology::stamp::{Hlc, Stamp};
+
+    #[test]
+    fn only_the_current_incarnations_of_unfenced_standbys_count() {
+        let (home, slots) = (ClusterId(1), SlotRange::ALL);
+        let mut map = ClusterMap::new(ClusterId(2), "west");
+        map.peers.extend([1, 3, 4].map(|id| PeerCluster { id: ClusterId(id), ..<_>::default() }));
+        let cursors = [(1, 1, 5), (3, 1, 10), (3, 2, 90), (4, 1, 70)].map(|(id, number, ms)| {
+            let origin = Origin { cluster: ClusterId(id), incarnation: Incarnation(number) };
+            let vector = vec![(home, Stamp { hlc: Hlc::from_ms(ms), cluster: home })];
+            let cursor = Cursor { position: <_>::default(), closed: Stamp::ZERO, slots, vector };
+            ((origin, GroupId(1)), cursor)
+        });
+        let cursors = Cursors::from(cursors);
+        assert_eq!(least_received_ms(&map, home, &cursors, slots), Some(70));
+        map.peers[2].standing = Standing::Fenced;
+        assert_eq!(least_received_ms(&map, home, &cursors, slots), Some(90));
+    }
+}
