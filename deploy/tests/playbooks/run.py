@@ -396,9 +396,11 @@ class Scenario:
         assert output.index("safe time of") < output.rindex("Run flotilla failover"), output
         assert succeeds(self.client("paris-3"), "INCR", "writes")
         self.set_network("virginia", "up")
-        self.play_twice("recover.yml")
-        assert writers() == ["paris"]
+        # The other databases have no home, so the failback is the operator's choice.
+        output = self.play("recover.yml", fails=True)
+        assert "the choice is yours" in output and "failback --to virginia" in output, output
         self.play_twice("failback.yml")
+        self.play_again("recover.yml")
         assert writers() == ["virginia"]
         self.flotilla("verify", "--timeout=60s")
 

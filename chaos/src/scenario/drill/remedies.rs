@@ -4,7 +4,7 @@
 use super::Drill;
 use super::commands::{RECOVER, REFUSED, TIMED_OUT};
 use super::damaged::failover_views;
-use super::names::{EAST, WITNESS};
+use super::names::{EAST, HOMELESS, WITNESS};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -175,11 +175,13 @@ impl Drill<'_> {
         Ok(())
     }
 
-    /// While anything is still broken, `recover` would only wait for the drill to repair it.
+    /// While anything is still broken, `recover` would only wait for the drill to repair it. It
+    /// leaves a namespace without a home to the operator after a fence.
     fn can_recover(&self, line: &str) -> bool {
         let faults = self.faults.borrow();
         faults.is_empty()
             && faults.injected.is_none()
+            && !self.plan.namespaces.contains(&HOMELESS)
             && RECOVERABLE.iter().any(|it| line.starts_with(it))
     }
 

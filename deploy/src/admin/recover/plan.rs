@@ -2,8 +2,9 @@
 
 use super::step::Step;
 use crate::exit::{self, Exit};
-use flotilla_topology::api::{LinkState, Status};
-use flotilla_topology::regions::{Regions, Remedy};
+use flotilla_topology::api::{LinkState, Standing, Status};
+use flotilla_topology::database::join_names;
+use flotilla_topology::regions::{Action, Defect, Regions, Remedy};
 use std::time::{Duration, Instant};
 
 /// How long the status must advise a step before it is taken. Reports are a second or two old.
@@ -53,7 +54,18 @@ impl Advice {
     /// The advice, and its reason in the words of the status. `silent` has a line for each cluster
     /// that has not answered.
     pub fn of(statuses: &[Status], silent: &[String]) -> (Advice, String) {
-        if let Some(crisis) = Regions::of(statuses).crises().into_iter().next() {
+        let regions = Regions::of(statuses);
+        if let Some(crisis) = regions.crises().into_iter().next() {
+            if let Some(Action::Failback(name) | Action::Rejoin(name)) = &crisis.remedy.action
+                && let Some(names) = merged_after_fence(statuses, &regions, name)
+            {
+                let why = format!(
+                    "without a home, some writes to `{names}` may not survive the rejoin of a \
+                     fenced cluster (see \"After a fence\" in the manual). {}",
+                    crisis.text
+                );
+                return (Advice::Stop(Obstacle::Choice), why);
+            }
             return (Advice::of_remedy(&crisis.remedy), crisis.text);
         }
         if !silent.is_empty() {
@@ -61,6 +73,8 @@ impl Advice {
         }
         let found = statuses.iter().filter_map(Advice::of_cluster);
         let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
+        let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
+        let worst = worst.or_else(|| unready().map(|why| (Advice::Wait, why)));
         worst.unwrap_or((Advice::Healthy, String::new()))
     }
 
@@ -91,6 +105,42 @@ impl Advice {
         };
         Some((Advice::Stop(obstacle), format!("in `{name}`, {}", status.problems.join("; "))))
     }
+}
+
+/// The namespaces in which a rejoin of `cluster` can lose writes that no file saves: those without a
+/// home, if tombstones are collected behind a fence.
+fn merged_after_fence(statuses: &[Status], regions: &Regions<'_>, cluster: &str) -> Option<String> {
+    let mut names = Vec::new();
+    for at in statuses {
+        for info in at.map.namespaces.iter().filter(|info| info.spec.synced) {
+            let is_exposed = at.map.peers.iter().any(|peer| match peer.standing {
+                Standing::Live => false,
+                Standing::Fenced if peer.name == cluster => {
+                    !at.facts.spared.iter().any(|it| it.includes(peer.id, info.id))
+                }
+                // A rejoin adopts the fence of a third cluster, and spares nothing.
+                Standing::Fenced => true,
+                // Of two rejoins that overlap, one may make a fence.
+                Standing::Returning => at.map.name == cluster,
+            });
+            let name = info.spec.name.as_str();
+            if is_exposed && regions.home(name).is_none() && !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    (!names.is_empty()).then(|| join_names(names))
+}
+
+/// A home that is still opening, or a standby that is still being filled. Neither is a problem yet.
+fn unready_copy(at: &Status, regions: &Regions<'_>) -> Option<String> {
+    at.map.homes.iter().find_map(|home| {
+        let namespace = &at.map.namespace(home.namespace)?.spec.name;
+        let condition = regions.condition(at.map.cluster, namespace);
+        let defect =
+            [Defect::Opening, Defect::Filling].into_iter().find(|it| condition.has(*it))?;
+        Some(format!("`{namespace}` in `{}` {defect}", at.map.name))
+    })
 }
 
 /// What one run has seen and done.

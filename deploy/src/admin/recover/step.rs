@@ -1,4 +1,4 @@
-//! The remedies that lose no acknowledged write, and how `flotilla recover` runs them.
+//! The remedies that `flotilla recover` may take, and how it runs them.
 
 use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::failback::Failback;

@@ -1,8 +1,8 @@
 use super::plan::{Advice, Course, GIVE_UP_AFTER, Obstacle, REPEATS_MAX, STEP_AFTER};
 use super::step::Step;
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, ClusterStatus, LinkState, LinkStatus, MemberHealth, NamespaceInfo,
-    NamespaceSpec, PeerCluster, Status,
+    ClusterHealth, ClusterMap, ClusterStatus, Home, LinkState, LinkStatus, MemberHealth,
+    NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Spared, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
 use flotilla_topology::regions::{Action, Remedy};
@@ -14,10 +14,55 @@ fn advice(change: impl FnOnce(&mut Remedy)) -> Advice {
     Advice::of_remedy(&remedy)
 }
 
-fn create_at(at: &str) -> Action {
+fn jobs() -> NamespaceInfo {
     let spec = NamespaceSpec { name: "jobs".into(), partitions: 1, replicas: 1, synced: true };
-    let (id, options) = (NamespaceId(1), Default::default());
-    Action::Create(NamespaceInfo { id, spec, switched: false, options }, at.into(), "east".into())
+    NamespaceInfo { id: NamespaceId(1), spec, switched: false, options: Default::default() }
+}
+
+fn create_at(at: &str) -> Action {
+    Action::Create(jobs(), at.into(), "east".into())
+}
+
+/// East, which syncs `jobs` with west.
+fn east_with(standing: Standing) -> Status {
+    let mut map = ClusterMap::new(ClusterId(1), "east");
+    map.namespaces.push(jobs());
+    map.peers.push(PeerCluster {
+        id: ClusterId(2),
+        name: "west".into(),
+        standing,
+        ..Default::default()
+    });
+    ClusterStatus { map, replicas: vec![], links: vec![], problems: vec![], health: None }.into()
+}
+
+fn as_home(mut east: Status) -> Status {
+    east.map.homes.push(NamespaceHome {
+        namespace: NamespaceId(1),
+        home: Home { epoch: 1, cluster: ClusterId(1) },
+        name: "east".into(),
+        failed_over_from: None,
+        discard: None,
+    });
+    east
+}
+
+#[test]
+fn a_rejoin_after_a_fence_is_a_choice_unless_each_namespace_has_a_home_or_is_spared() {
+    let (found, why) = Advice::of(&[east_with(Standing::Fenced)], &[]);
+    assert_eq!(found, Advice::Stop(Obstacle::Choice));
+    assert!(why.contains("some writes to `jobs`") && why.contains("link rejoin west"), "{why}");
+    let mut sparing = east_with(Standing::Fenced);
+    sparing.facts.spared.push(Spared::new(ClusterId(2), [NamespaceId(1)].into()));
+    for east in [sparing, as_home(east_with(Standing::Fenced))] {
+        assert_eq!(Advice::of(&[east], &[]).0, Advice::Stop(Obstacle::Down));
+    }
+}
+
+#[test]
+fn a_home_that_has_not_opened_is_awaited() {
+    let (found, why) = Advice::of(&[as_home(east_with(Standing::Live))], &[]);
+    assert_eq!((found, why.as_str()), (Advice::Wait, "`jobs` in `east` is not open yet"));
 }
 
 #[test]

@@ -9,6 +9,8 @@ fn two_regions() -> Demo {
     let mut east = demo.redis("east", 0);
     east.becomes(&["SET", "kept", "v"], "OK");
     east.becomes(&["WAITDC", "1", "1000"], "1");
+    // This waits for west's first safe time, without which no failover is advised.
+    assert_eq!(recover(&demo, "--yes")["changed"], false);
     demo
 }
 
