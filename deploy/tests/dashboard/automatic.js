@@ -46,6 +46,7 @@ test(async (open) => {
   await shows(page.locator(".stake").nth(1), /Home of default, which would fail over/);
   await shows(card, /Loss limit 0 writes replies wait for 1 region/);
   await shows(answer(page, "Writes"), /^Writes to default go to west/);
+  await shows(page.locator(".stake").nth(1), /No writes at stake .*once two regions have them/);
   await screenshot(page, "automatic-ready");
 
   await demo("kill", "witness");

@@ -43,7 +43,8 @@ async function checkChartsAreFilled(page) {
   const figure = lagChart(page, "east", "west");
   await eventually(async () => {
     const { start, series } = await (await page.request.get(`${origin}/api/v1/history`)).json();
-    const empty = Math.min(...series.map(({ values }) => values.findIndex((it) => it !== null)));
+    const firsts = series.map(({ values }) => values.findIndex((it) => it !== null));
+    const empty = Math.min(...firsts.filter((n) => n >= 0));
     assert.ok(empty > 0);
     await figure.press("Home");
     assert.equal((await legend(figure)).at, (start + empty) * 1000);

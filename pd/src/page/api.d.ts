@@ -64,6 +64,8 @@ export interface ClusterStake {
   last_copy: boolean;
   outdated: string | null;
   lost_seconds: number | null;
+  waiting: string[];
+  all_wait: boolean;
   survivor: string | null;
   failover: string;
   safe_time_ms: number | null;

@@ -38,18 +38,25 @@ function clusterCard(stake, overview) {
   const safeTime = safe === null ? "" : moment(safe / 1000);
   const age = safe === null ? "" : `${roughSeconds((now - safe) / 1000)} ago`;
   const homeLine = homeSentences(stake, overview);
+  const waitLine = stake.waiting.length > 0
+    && `Writes to ${names(stake.waiting)} are acknowledged once two regions have them.`;
   if (stake.outdated) {
     const lines = ["The other clusters receive none of its writes."];
     return { title: `${name} ${stake.outdated}`, answer: "Its copy is out of date", lines };
   }
   if (!stake.responds) {
+    const title = `${name} does not answer. If it is lost`;
+    if (stake.all_wait) {
+      return { title, answer: "No synced writes at stake", lines: [waitLine, homeLine] };
+    }
     return {
-      title: `${name} does not answer. If it is lost`,
+      title,
       answer: safe === null ? "The loss is unknown" : `Writes after ${safeTime} at stake`,
       lines: [
         safe === null
           ? "No other cluster reports a safe time for it."
           : `Safe time: ${survivor} has everything that it acknowledged until then, ${age}.`,
+        waitLine,
         homeLine,
       ],
     };
@@ -72,6 +79,7 @@ function clusterCard(stake, overview) {
     answer,
     lines: [
       objective,
+      waitLine,
       stake.last_copy && "It has the last reachable copy.",
       // Without its age, which may exceed the RPO while the lag does not.
       safe !== null && `Safe time: ${survivor} has everything up to at least ${safeTime}. `

@@ -31,6 +31,10 @@ pub struct ClusterStake {
     pub outdated: Option<String>,
     /// The age of its oldest acknowledged write that no peer has; `None` if that is unknown.
     pub lost_seconds: Option<f64>,
+    /// Namespaces whose writes are acknowledged only once two regions have them.
+    pub waiting: Vec<String>,
+    /// Whether those are all the synced namespaces.
+    pub all_wait: bool,
     /// The peer with the latest safe time.
     pub survivor: Option<String>,
     /// The command that would move the homes there, in backticks.
@@ -87,11 +91,17 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
     let (synced, unsynced): (Vec<_>, Vec<_>) = namespaces.partition(|it| it.spec.synced);
     let has_peer = |status: &Status| status.map.peers.iter().any(|peer| peer.counts());
     let replicated = own.is_none_or(|status| has_peer(status) && !synced.is_empty());
-    let exposure = own.filter(|_| replicated).map(exposure);
-    let homes = own.or_else(|| others().find_map(ClusterView::current)).map(|it| it.homes());
+    let regions = Regions::of(all.iter().filter_map(ClusterView::current));
+    let reporter = own.or_else(|| others().find_map(ClusterView::current));
+    let shared = reporter.iter().flat_map(|it| &it.map.namespaces).filter(|it| it.spec.synced);
+    let (waiting, lagging): (Vec<String>, Vec<String>) =
+        shared.map(|it| it.spec.name.clone()).partition(|name| {
+            regions.home(name).is_some_and(|it| regions.waits_for_a_peer(it.home.cluster, name))
+        });
+    let exposure = own.filter(|_| replicated).map(|status| exposure(status, &waiting));
+    let homes = reporter.map(|it| it.homes());
     let homes = homes.unwrap_or_default().iter().filter(|home| home.home.cluster == lost.id);
     let is_within_rpo = |lag: LinkLag| lag.complete && rpo.is_none_or(|rpo| lag.at_least <= rpo);
-    let regions = Regions::of(all.iter().filter_map(ClusterView::current));
     let is_last = |namespace: &str| {
         let mut conditions = others().map(|it| regions.condition(it.id, namespace));
         conditions.all(|it| it.reasons(Question::Survive, Answer::Warn).next().is_some())
@@ -111,6 +121,8 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
         last_copy,
         outdated: outdated.map(|defect| defect.to_string()),
         lost_seconds: exposure.and_then(LinkLag::seconds),
+        all_wait: !waiting.is_empty() && lagging.is_empty(),
+        waiting,
         survivor: safest.map(|(_, _, name)| name.clone()),
         failover: Action::Failover(safest.map_or("CLUSTER", |it| it.2).to_owned(), Vec::new())
             .to_string(),
@@ -121,13 +133,17 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
 }
 
 /// After a fence the survivors exchange what they have, so a write survives if any peer has it:
-/// each group counts with its best peer, and the cluster with its worst group.
-fn exposure(status: &Status) -> LinkLag {
+/// each group counts with its best peer, and the cluster with its worst group. In the `waiting`
+/// namespaces, the writes within the lag have not been acknowledged.
+fn exposure(status: &Status, waiting: &[String]) -> LinkLag {
     let Some(health) = &status.health else { return LinkLag::default() };
     let mut best = BTreeMap::<GroupId, _>::new();
     for lag in &health.lags {
         let known = best.entry(lag.group).or_insert(*lag);
         known.seconds = known.seconds.into_iter().chain(lag.seconds).reduce(f64::min);
+    }
+    for group in waiting.iter().flat_map(|name| status.groups_of(name)) {
+        best.remove(&group);
     }
     LinkLag::of(best.into_values())
 }

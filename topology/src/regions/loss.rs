@@ -142,7 +142,7 @@ impl Regions<'_> {
     }
 
     /// Whether a home is known to acknowledge no write alone.
-    fn waits_for_a_peer(&self, home: ClusterId, namespace: &str) -> bool {
+    pub fn waits_for_a_peer(&self, home: ClusterId, namespace: &str) -> bool {
         let mut theirs = self.facts.values().filter_map(|it| it.failover.get(namespace));
         let policy = self.policy_at(home, namespace).or_else(|| theirs.next());
         let Some(policy) = policy.filter(|it| it.waits) else { return false };

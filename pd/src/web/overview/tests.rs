@@ -3,9 +3,9 @@
 use super::*;
 use crate::web::stakes::{ClusterStake, Stake, stakes};
 use flotilla_topology::api::{
-    ClusterHealth, ClusterMap, ClusterStatus, GroupInfo, GroupLag, LinkAudit, LinkStatus,
-    NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo, ReplicaStatus,
-    SafeTime,
+    ClusterHealth, ClusterMap, ClusterStatus, GroupInfo, GroupLag, Home, LinkAudit, LinkStatus,
+    NamespaceHome, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo, PeerCluster, ReplicaInfo,
+    ReplicaStatus, SafeTime,
 };
 use flotilla_topology::ids::{LogId, NamespaceId};
 use flotilla_topology::slot::SlotRange;
@@ -372,6 +372,29 @@ fn a_write_is_at_stake_only_if_no_peer_has_it_and_an_unknown_lag_is_not_zero() {
     assert_eq!(with(known), (Level::Ok, Some(2.0)));
     let unknown = [(1, 2, Some(0.0)), (1, 3, Some(0.0)), (2, 2, None), (2, 3, None)];
     assert_eq!(with(unknown), (Level::Warn, None));
+}
+
+#[test]
+fn the_lag_of_a_home_that_waits_for_a_region_is_at_stake_only_while_it_is_alone() {
+    let with = |alone: Vec<String>| {
+        let links = [1, 2].map(|group| link(group, WEST, LinkState::Live, 500.0, 1));
+        let mut seen = both(links.into());
+        let east = seen.clusters[0].status.as_mut().unwrap();
+        east.map.homes.push(NamespaceHome {
+            namespace: NamespaceId(1),
+            home: Home { epoch: 1, cluster: EAST },
+            name: "east".into(),
+            failed_over_from: None,
+            discard: None,
+        });
+        east.facts.failover.entry("default".into()).or_default().waits = true;
+        east.facts.alone = alone;
+        seen.clusters[1].status.as_mut().unwrap().facts.protected.push("default".into());
+        let stake = cluster_stakes(&seen, None).remove(0);
+        (stake.lost_seconds, stake.all_wait)
+    };
+    assert_eq!(with(vec![]), (Some(0.0), true));
+    assert_eq!(with(vec!["default".into()]), (Some(0.5), false));
 }
 
 #[test]
