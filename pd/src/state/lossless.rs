@@ -38,10 +38,12 @@ impl State {
         }
     }
 
-    /// Whether the takeover of a namespace from a peer was recorded as lossless.
+    /// Whether the takeover of a namespace from a peer was lossless, with no cold start since.
     pub(super) fn was_lossless(&self, from: ClusterId, namespace: &str) -> bool {
         let peer = self.durable.peers.get(&from);
-        peer.is_some_and(|peer| peer.lossless.iter().any(|it| it.namespace == namespace))
+        let Some(last) = self.voter.last_cold_start(namespace) else { return false };
+        let mut known = peer.into_iter().flat_map(|peer| &peer.lossless);
+        known.any(|it| it.namespace == namespace && last <= it.started)
     }
 
     pub(super) fn note_lossless(&self, facts: &mut Facts) {

@@ -4,7 +4,7 @@
 use crate::state::summary;
 use flotilla_topology::api::{LinkState, PeerLink, Standing, Status};
 use flotilla_topology::ids::{ClusterId, GroupId, ReplicaId};
-use flotilla_topology::regions::{Crisis, CrisisKind, Regions, Summary};
+use flotilla_topology::regions::{Crisis, CrisisKind, NextStep, Regions, Severity, Summary};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,12 +26,23 @@ pub struct Overview {
 }
 
 impl Overview {
-    /// Turns a healthy verdict into a warning if a link lags by more than the RPO.
+    /// Turns a healthy verdict and summary into warnings if a link lags by more than the RPO.
     pub fn check_rpo(&mut self, rpo_seconds: Option<f64>) {
         let worst = self.links.iter().max_by(|a, b| a.lag_seconds.total_cmp(&b.lag_seconds));
-        if let (Level::Ok, Some(link), Some(rpo)) = (self.verdict.level, worst, rpo_seconds)
-            && link.lag_seconds > rpo
+        let late = worst.zip(rpo_seconds).filter(|(link, rpo)| link.lag_seconds > *rpo);
+        let Some((link, rpo)) = late else { return };
+        if let Some(answers) = &mut self.summary
+            && answers.step == NextStep::Nothing
         {
+            answers.step = NextStep::Repair;
+            answers.next.level = Severity::Warn;
+            answers.next.text = format!(
+                "The link from `{}` to `{}` lags by more than the RPO. If the lag does not fall, \
+                 give the link more bandwidth, or slow the writers.",
+                link.from, link.to
+            );
+        }
+        if self.verdict.level == Level::Ok {
             let (lag, rpo) = (duration(link.lag_seconds), duration(rpo));
             let sentence = format!("{}→{} lags by {lag}: the RPO is {rpo}.", link.from, link.to);
             self.verdict = Verdict { level: Level::Warn, sentence };

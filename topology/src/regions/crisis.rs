@@ -38,6 +38,9 @@ pub struct Crisis {
     /// The length of the first sentence of `text`.
     #[serde(skip)]
     state_len: usize,
+    /// The advice begins with waiting.
+    #[serde(skip)]
+    pub(super) waits: bool,
 }
 
 impl Crisis {
@@ -69,10 +72,11 @@ impl Finding {
             CrisisKind::OneCopy => format!("Only one copy of `{names}` is left"),
             CrisisKind::OutOfSync => format!("A copy of `{names}` is out of date"),
         };
+        let waits = matches!(self.remedy, Steps::Do(None, None) | Steps::AwaitTakeover(_));
         let (advice, remedy) = self.remedy.worded(|name| regions.node_to_repair(name));
         let state = format!("{state}: {}.", self.cause);
         let text = format!("{state} {advice}");
-        Crisis { kind: self.kind, namespaces, text, remedy, state_len: state.len() }
+        Crisis { kind: self.kind, namespaces, text, remedy, state_len: state.len(), waits }
     }
 }
 
@@ -83,7 +87,11 @@ impl Regions<'_> {
         let namespaces = self.namespaces(|info| info.spec.synced);
         let mut found: Vec<(Finding, &str)> =
             namespaces.into_iter().filter_map(|name| Some((self.finding(name)?, name))).collect();
-        found.sort_by_key(|(finding, name)| (finding.kind, self.home(name).is_none()));
+        found.sort_by_key(|(finding, name)| {
+            // The failover of a manual namespace would forestall the takeover of an automatic one.
+            let needs_operator = !matches!(finding.remedy, Steps::AwaitTakeover(_));
+            (finding.kind, self.home(name).is_none(), needs_operator)
+        });
         let Some(remedy) = found.first().map(|(it, _)| it.remedy.clone()) else {
             return Vec::new();
         };
@@ -159,17 +167,16 @@ impl Regions<'_> {
             }
             Defect::NoLease => self.lacks_votes(home, namespace)?,
             defect @ Defect::Unconfirmed => (defect.to_string(), self.unconfirmed(home, namespace)),
-            // From one side of a partition, the home may only seem lost. Waiting would never end.
             defect @ (Defect::Unreachable | Defect::Leaderless | Defect::Stalled)
                 if self.is_protected(home, namespace) =>
             {
-                let cause = format!("{defect}, and a standby takes over by itself if it is lost");
-                (cause, Steps::Do(Some(self.name(home)), None))
+                (defect.to_string(), Steps::AwaitTakeover(self.name(home)))
             }
             defect => (defect.to_string(), self.replace_home(home, defect, namespace)),
         };
-        let mut cause = format!("the home `{}` {cause}", self.name(home));
-        let moves = matches!(&remedy, Steps::Do(_, Some(Action::Failover(to, _))) if *to != self.name(home));
+        let name = self.name(home);
+        let mut cause = format!("the home `{name}` {cause}");
+        let moves = matches!(&remedy, Steps::Do(_, Some(Action::Failover(to, _))) if *to != name);
         if moves && self.is_alone(namespace) {
             cause.push_str(", and a failover cuts off the writes that it acknowledged alone");
         }
@@ -183,7 +190,12 @@ impl Regions<'_> {
             None => Steps::Do(self.to_start(|_| true), self.to_resume(|_| true)),
         };
         let Steps::Do(Some(start), action) = steps else { return steps };
-        // Naming a set that is split would also move a home.
+        let other = Action::DropStrict(self.policy_name(home, namespace), self.name(home));
+        Steps::Either(start, action, Box::new(other))
+    }
+
+    /// What a change of a namespace's policy names: its set, unless that would also move a home.
+    pub(super) fn policy_name(&self, home: ClusterId, namespace: &str) -> String {
         let exists =
             |name: &str| self.statuses.values().any(|it| it.map.namespace_named(name).is_some());
         let is_here = |name: &str| self.home(name).is_some_and(|it| it.home.cluster == home);
@@ -191,15 +203,16 @@ impl Regions<'_> {
             .policy_at(home, namespace)
             .and_then(|it| it.set.as_deref())
             .filter(|set| expand_name(set, exists).iter().map(String::as_str).all(is_here));
-        let other = Action::DropStrict(set.unwrap_or(namespace).to_owned(), self.name(home));
-        Steps::Either(start, action, Box::new(other))
+        set.unwrap_or(namespace).to_owned()
     }
 
     /// The cluster for whose confirmation an opening home waits in vain.
     fn awaited(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
         let own = self.statuses.get(&home)?;
         // The groups learn of a takeover's fence a moment after its assignment.
-        let is_replaced = |id: ClusterId| own.has_fenced(id) && self.is_expected(id);
+        let old = own.map.home_named(namespace).and_then(|it| it.failed_over_from);
+        let is_replaced =
+            |id: ClusterId| old == Some(id) && own.has_fenced(id) && self.is_expected(id);
         let awaited = own.home(namespace)?.waits_for.iter().copied().filter(|id| !is_replaced(*id));
         let unlinked = awaited.clone().find(|id| own.has_lost_link(*id));
         let worst = self.worst(awaited.map(|id| (id, self.defect(id, namespace))));
@@ -227,7 +240,11 @@ impl Regions<'_> {
             true => "although its PD reaches the voters".to_owned(),
             false => format!("and gets no vote from `{}`", absent.join("`, `")),
         };
-        Some((format!("{}, {why}", Defect::NoLease), Steps::Do(Some(start), None)))
+        let remedy = match self.is_protected(home, namespace) && start == self.name(home) {
+            true => Steps::AwaitTakeover(start),
+            false => Steps::Do(Some(start), None),
+        };
+        Some((format!("{}, {why}", Defect::NoLease), remedy))
     }
 
     fn replace_home(&self, home: ClusterId, defect: Defect, namespace: &str) -> Steps {

@@ -92,6 +92,8 @@ impl Regions<'_> {
     ) -> Option<Sentence> {
         let name = self.name(id);
         let home = self.home(namespace).map(|known| known.home.cluster);
+        // Another defect, such as an election, may come first.
+        let is_incomplete = self.condition(id, namespace).has(Defect::Incomplete);
         let (level, head, tail) = match self.defect(id, namespace)? {
             // The mark outlasts the rejoin for a moment.
             Defect::CutOff if !home.is_none_or(|home| self.may_await(home, id)) => return None,
@@ -105,7 +107,7 @@ impl Regions<'_> {
                 let tail = format!(" may be missing: the home has moved without `{name}`");
                 (Severity::Bad, "Acknowledged writes to", tail)
             }
-            Defect::LostState | Defect::Incomplete => {
+            defect if defect == Defect::LostState || is_incomplete => {
                 let tail = format!(" may be missing in `{name}`, which has lost data");
                 (Severity::Bad, "Acknowledged writes to", tail)
             }

@@ -1,7 +1,8 @@
 //! The one thing to do, and the problems that need no step of their own.
 
-use super::{Crisis, CrisisKind, Regions, Remedy, Severity, Statement};
-use crate::api::ClusterStatus;
+use super::remedy::await_takeover;
+use super::{Action, Crisis, CrisisKind, Regions, Severity, Statement};
+use crate::api::{ClusterStatus, HomeState};
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,11 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 pub enum NextStep {
     /// All clusters are healthy.
     Nothing,
-    /// They are recovering without an operator.
+    /// They are recovering without an operator, or a takeover may follow. The text limits the wait
+    /// for a takeover.
     Wait,
     /// Follow the remedy of the first crisis.
     Remedy,
-    /// There is no crisis, but a PD is silent or a problem names its own remedy.
+    /// No crisis has a remedy, but a PD is silent, a link is too slow, or a problem names one.
     Repair,
 }
 
@@ -33,11 +35,21 @@ impl Regions<'_> {
             .values()
             .find(|at| at.problems.len() > consequences.get(&at.map.name).map_or(0, Vec::len));
         let needs_repair = self.lost_stores.first().or(needs_repair.map(|at| &at.map.name));
-        let (step, text) = if let Some(crisis) = crisis {
-            let waits = crisis.remedy == Remedy::default();
-            (if waits { NextStep::Wait } else { NextStep::Remedy }, crisis.advice().to_owned())
+        let is_urgent = crisis.is_some_and(|it| it.kind < CrisisKind::OneCopy);
+        // A return may never finish behind a cap, so waiting for it does not come first.
+        let may_name_cap = silent.is_empty() && !is_urgent && crisis.is_none_or(|it| it.waits);
+        let capped = self.statuses.values().find_map(|at| self.advice_at_cap(at));
+        let ask = |name: &str| format!("Find out why the PD of `{name}` does not answer.");
+        let (step, text) = if let Some(advice) = capped.filter(|_| may_name_cap) {
+            (NextStep::Repair, advice)
+        } else if let Some(crisis) = crisis {
+            let step = if crisis.waits { NextStep::Wait } else { NextStep::Remedy };
+            (step, crisis.advice().to_owned())
+        } else if let Some(name) = silent.iter().find(|name| self.is_protected_home(name)) {
+            // The links take some seconds to show that the whole region is lost.
+            (NextStep::Wait, await_takeover(&ask(name)))
         } else if let Some(name) = silent.first() {
-            (NextStep::Repair, format!("Find out why the PD of `{name}` does not answer."))
+            (NextStep::Repair, ask(name))
         } else if let Some(name) = needs_repair {
             (NextStep::Repair, format!("See the first problem of `{name}`."))
         } else if !consequences.is_empty() {
@@ -47,13 +59,44 @@ impl Regions<'_> {
         } else {
             (NextStep::Nothing, "Nothing to do.".to_owned())
         };
-        let is_urgent = crisis.is_some_and(|it| it.kind < CrisisKind::OneCopy);
         let level = match step {
             NextStep::Nothing => Severity::Ok,
             NextStep::Remedy if is_urgent => Severity::Bad,
             _ => Severity::Warn,
         };
         (step, Statement { level, text })
+    }
+
+    /// Whether a standby would take over some namespace if the cluster with this name were lost.
+    fn is_protected_home(&self, cluster: &str) -> bool {
+        self.namespaces(|info| info.spec.synced).into_iter().any(|namespace| {
+            let home = self.home(namespace).map(|known| known.home.cluster);
+            home.is_some_and(|id| self.name(id) == cluster && self.is_protected(id, namespace))
+        })
+    }
+
+    /// What to do if a home in this cluster is alone at a bandwidth cap, and nothing slows its
+    /// writers. Slower writers do not shorten a full sync, so the link must be sending the log.
+    fn advice_at_cap(&self, at: &ClusterStatus) -> Option<String> {
+        let (home, facts) = (at.map.cluster, &self.facts[&at.map.cluster]);
+        let namespace = facts.alone.iter().find(|name| {
+            let policy = self.policy_at(home, name);
+            facts.leased.contains(name)
+                && policy.is_some_and(|it| !it.strict && it.alone_after_ms.is_none())
+        })?;
+        let (peer, bytes) = at
+            .links
+            .iter()
+            .filter(|it| it.state.is_served())
+            .find_map(|link| facts.reached_caps.get_key_value(&at.map.peer(link.peer)?.name))?;
+        let action = Action::SlowWriters(self.policy_name(home, namespace), self.name(home));
+        Some(format!(
+            "The home `{}` is alone, and its link to `{peer}` is at its bandwidth cap of {}mbit. \
+             If the lag does not fall, raise the syncers' `bandwidth`, or slow the writers with \
+             {action}.",
+            at.map.name,
+            (*bytes as f64 * 8.0 / 1e5).round() / 10.0
+        ))
     }
 
     /// By cluster name, the problems that follow from a crisis or from a return.
@@ -82,7 +125,10 @@ impl Regions<'_> {
         let facts = &self.facts[&id];
         let stopped = at.links.iter().filter(|it| !it.state.moves()).map(|it| it.peer);
         let mut troubled = stopped.chain(facts.unheard_voters.iter().copied());
-        if causes.contains(&id) || (!causes.is_empty() && troubled.all(|it| causes.contains(&it))) {
+        let is_explained = !causes.is_empty() && troubled.all(|it| causes.contains(&it));
+        // Only a problem tells of a new home that fails to open.
+        let is_opening = at.homes().iter().any(|it| it.state == HomeState::Opening);
+        if causes.contains(&id) || (is_explained && !is_opening) {
             indexes.extend(&facts.region_problems);
         }
         if facts.settling && self.is_returning(id) {

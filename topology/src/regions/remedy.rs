@@ -4,6 +4,9 @@ use crate::api::NamespaceInfo;
 use serde::Serialize;
 use std::fmt;
 
+/// How long an operator waits for a takeover. The voters need about 10 s if a group is impaired.
+const TAKEOVER_WAIT_SECONDS: u64 = 30;
+
 /// A command for an operator. It is displayed as a command line in backticks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -30,6 +33,8 @@ pub enum Action {
     Resume(String, String),
     /// Let this namespace, or set of databases, accept writes that only this home has.
     DropStrict(String, String),
+    /// Slow the writers of this namespace, or set of databases, while this home is alone.
+    SlowWriters(String, String),
 }
 
 impl Action {
@@ -53,6 +58,9 @@ impl Action {
             Action::Resume(peer, at) => add(&["link", "resume", peer, "--cluster", at]),
             Action::DropStrict(name, at) => {
                 add(&["namespace", "home", name, at, "--auto", "--no-strict"])
+            }
+            Action::SlowWriters(name, at) => {
+                add(&["namespace", "home", name, at, "--auto", "--alone-after", "2s"])
             }
             Action::Sync(name, at) => add(&["namespace", "sync", name, "--cluster", at]),
             Action::Create(NamespaceInfo { spec, options, .. }, at, home) => {
@@ -113,10 +121,23 @@ pub(super) enum Steps {
     Do(Option<String>, Option<Action>),
     /// As `Do`, or else the last command, which accepts writes with one copy.
     Either(String, Option<Action>, Box<Action>),
+    /// Wait for a standby to replace this home, or else bring it back. From one side of a
+    /// partition the home only seems lost, so waiting alone might never end.
+    AwaitTakeover(String),
     /// Move the homes to an older copy, which is the only one left.
     Fallback(Action),
     /// Each copy lacks something, so any command would give up data.
     Choose,
+}
+
+/// The advice to wait for a takeover, and to follow the sentence `otherwise` if there is none.
+pub(super) fn await_takeover(otherwise: &str) -> String {
+    let mut rest = otherwise.chars();
+    let first = String::from_iter(rest.next()).to_lowercase();
+    format!(
+        "Wait for a takeover. If there is none within {TAKEOVER_WAIT_SECONDS} s, {first}{}",
+        rest.as_str()
+    )
 }
 
 impl Steps {
@@ -135,8 +156,9 @@ impl Steps {
         };
         let text = match &self {
             Steps::Do(Some(name), action) => restart(name, action.as_ref()),
+            Steps::AwaitTakeover(home) => await_takeover(&restart(home, None)),
             Steps::Either(name, action, other) => format!(
-                "{} To accept writes with one copy until then, run {other}.",
+                "{} To accept writes with one copy from now on, run {other}.",
                 restart(name, action.as_ref())
             ),
             Steps::Do(None, Some(action @ Action::Failover(..))) => {
@@ -153,6 +175,7 @@ impl Steps {
         let (start, action, alternative) = match self {
             Steps::Do(start, action) => (start, action, None),
             Steps::Either(start, action, other) => (Some(start), action, Some(other.words())),
+            Steps::AwaitTakeover(home) => (Some(home), None, None),
             Steps::Fallback(action) => (None, Some(action), None),
             Steps::Choose => (None, None, None),
         };

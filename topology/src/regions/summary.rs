@@ -109,6 +109,11 @@ impl Regions<'_> {
             loss.push(Severity::Ok, "There is no data.");
         }
         self.describe_writes(&mut writes, &namespaces, &crises, &takeovers);
+        for crisis in crises.iter().filter(|it| it.kind == CrisisKind::TwoHomes) {
+            let names = join_names(crisis.namespaces.iter().map(String::as_str));
+            let sentence = format!("The second home's writes to `{names}` will be cut off.");
+            loss.push(Severity::Bad, &sentence);
+        }
         self.describe_loss(&mut loss, &namespaces, &takeovers);
         let consequences = self.consequences(&crises);
         let (step, next) = self.next_step(crises.first(), &consequences, silent);

@@ -36,6 +36,8 @@ fn mistake(status: &Json, lost: Option<&str>) -> Option<&'static str> {
     let may_need_repair = lost.is_some() || items(&status["clusters"]).iter().any(has_own_problem);
     if summary["loss"]["level"] == "bad" {
         Some("it warns of lost writes")
+    } else if status["crises"][0]["kind"] == "writes-stopped" && summary["step"] != "wait" {
+        Some("it does not wait for the takeover")
     } else if summary["step"] == "repair" && !may_need_repair {
         Some("it advises a repair")
     } else if (summary["step"] == "nothing") != (status["healthy"] == true) {

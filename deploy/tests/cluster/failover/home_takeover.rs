@@ -163,7 +163,7 @@ fn a_strict_home_refuses_writes_that_no_other_region_would_have() {
     demo.status_says("the home `east` is strict");
     demo.ctl(&["kill", "east"]);
     refuses(&demo, "west", "NOREPLICAS");
-    demo.status_says("until then, run `flotilla namespace home default west --auto --no-strict`");
+    demo.status_says("from now on, run `flotilla namespace home default west --auto --no-strict`");
     demo.does(&["namespace", "home", "default", "west", "--auto", "--no-strict"]);
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "kept");

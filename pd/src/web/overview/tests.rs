@@ -322,6 +322,19 @@ fn the_lag_decides_between_live_and_catching_up_and_is_compared_with_the_rpo() {
 }
 
 #[test]
+fn a_lag_beyond_the_rpo_leaves_something_to_do() {
+    // The second link is catching up, so its verdict is a warning already.
+    for lag_ms in [700.0, 4000.0] {
+        let mut seen = both([1, 2].map(|it| link(it, WEST, LinkState::Live, lag_ms, 3)).into());
+        for (rpo, step) in [(5.0, NextStep::Nothing), (0.5, NextStep::Repair)] {
+            seen.check_rpo(Some(rpo));
+            assert_eq!(seen.summary.as_ref().unwrap().step, step);
+        }
+        assert!(seen.summary.unwrap().next.text.contains("more than the RPO"));
+    }
+}
+
+#[test]
 fn the_headline_rounds_a_lag_as_the_cards_do() {
     let shown = [0.005_2, 0.997, 1.0, 1.25, 90.0].map(duration);
     assert_eq!(shown, ["5.2 ms", "997 ms", "1 s", "1.3 s", "1.5 min"]);

@@ -1,6 +1,6 @@
 //! What an operator is told through a takeover and a return.
 
-use super::{EAST, GROUP, NOW_MS, WEST, assign, health, healthy, stop_link, take_over};
+use super::{EAST, GROUP, NOW_MS, WEST, assign, health, healthy, lose_lease, stop_link, take_over};
 use crate::api::{
     CutOff, FailoverPolicy, HomeState, IncompleteGroup, LinkReason, LinkState, LosslessTakeover,
     PeerCluster, Standing, Status,
@@ -11,6 +11,7 @@ use crate::stamp::Hlc;
 
 const NORTH: ClusterId = ClusterId(3);
 const FAILBACK: &str = "Run `flotilla failback --to east`.";
+const WAIT: &str = "Wait for a takeover. If there is none within 30 s, bring `east` back.";
 
 fn summary(all: &[&Status]) -> Summary {
     Regions::of(all.iter().copied()).summary(&[])
@@ -127,11 +128,27 @@ fn no_failover_is_advised_while_a_takeover_is_possible_or_running() {
     west.links[0].state = LinkState::Disconnected;
     assert_eq!(advice(&[&west]), "If it is lost, run `flotilla failover --to west`.");
     west.facts.protected = vec!["jobs".into()];
-    assert_eq!(advice(&[&west]), "Bring `east` back.");
+    let it = summary(&[&west]);
+    assert_eq!((it.step, it.next.text.as_str()), (NextStep::Wait, WAIT));
+    assert_eq!(it.writes.level, Severity::Bad);
+    let remedy = Regions::of([&west]).crises().remove(0).remedy;
+    assert_eq!((remedy.start.as_deref(), remedy.action), (Some("east"), None));
+
+    let [mut isolated, _] = automatic();
+    lose_lease(&mut isolated);
+    assert_eq!(advice(&[&isolated, &west]), WAIT);
+
+    west.links[0].state = LinkState::Live;
+    let early = Regions::of([&west]).summary(&["east".into()]);
+    assert_eq!(early.step, NextStep::Wait, "the link has not shown the loss yet");
+    assert!(early.next.text.ends_with("30 s, find out why the PD of `east` does not answer."));
 
     let [east, mut west] = replaced();
     health(&mut west).homes[0].state = HomeState::Opening;
     health(&mut west).homes[0].waits_for = vec![EAST];
+    west.problems = vec!["has not opened".into()];
+    west.facts.region_problems = vec![0];
+    assert!(summary(&[&west]).consequences.is_empty());
     assert_eq!(advice(&[&west]), "Bring `east` back.");
     west.map.peers[0].standing = Standing::Returning;
     assert_eq!(advice(&[&east, &west]), "Wait.");
@@ -175,6 +192,37 @@ fn a_thawed_home_is_a_second_home_only_if_it_needs_no_lease() {
     assert_eq!(advice(&[&east, &west]), "Wait.");
     policy(&mut east).automatic = false;
     assert_eq!(Regions::of([&east, &west]).crises()[0].kind, CrisisKind::TwoHomes);
+    assert!(summary(&[&east, &west]).loss.text.starts_with("The second home's writes to `jobs`"));
+}
+
+#[test]
+fn a_home_that_is_alone_at_a_cap_is_advised_to_slow_its_writers() {
+    let [mut east, west] = automatic();
+    east.facts.reached_caps.insert("west".into(), 1_000_000);
+    assert_eq!(advice(&[&east, &west]), "Nothing to do.");
+    east.facts.alone = vec!["jobs".into()];
+    east.problems = vec!["alone".into()];
+    let text = advice(&[&east, &west]);
+    assert!(text.contains("to `west` is at its bandwidth cap of 8mbit."), "{text}");
+    assert!(text.ends_with("home jobs east --auto --alone-after 2s`."), "{text}");
+    policy(&mut east).alone_after_ms = Some(2_000);
+    assert_eq!(advice(&[&east, &west]), "See the first problem of `east`.");
+
+    let [east, mut west] = replaced();
+    west.map.peers[0].standing = Standing::Returning;
+    west.facts.reached_caps.insert("east".into(), 1_000_000);
+    west.links[0].state = LinkState::Merging;
+    assert_eq!(advice(&[&east, &west]), "Wait.");
+    west.links[0].state = LinkState::CatchingUp;
+    assert!(advice(&[&east, &west]).ends_with("jobs west --auto --alone-after 2s`."));
+}
+
+#[test]
+fn an_election_does_not_hide_lost_data() {
+    let [mut east, west] = automatic();
+    east.facts.incomplete.push(IncompleteGroup::new(GROUP, false));
+    health(&mut east).leaderless.push(GROUP);
+    assert_eq!(summary(&[&east, &west]).loss.level, Severity::Bad);
 }
 
 #[test]
@@ -195,7 +243,7 @@ fn a_strict_home_without_its_standby_has_two_choices() {
     west.facts.unconfirmed = vec!["jobs".into()];
     assert_eq!(
         advice(&[&west]),
-        "Bring `east` back. To accept writes with one copy until then, run `flotilla namespace \
+        "Bring `east` back. To accept writes with one copy from now on, run `flotilla namespace \
          home jobs west --auto --no-strict`."
     );
     let remedy = Regions::of([&west]).crises().remove(0).remedy;
