@@ -217,8 +217,8 @@ impl GroupSnapshot<'_> {
 
     /// Reads the keys with writes that `others` may lack, or every row if the log cannot name them.
     pub(super) async fn scan_beyond(&self, others: &[Basis]) -> anyhow::Result<Reader<'_>> {
-        let first = self.basis().await?.and_then(|basis| basis.beyond(others));
-        let mut next = first.map_or(Next::CompareAll, Next::Read);
+        let Some(basis) = self.basis().await? else { return Ok(self.scan()) };
+        let mut next = basis.beyond(others).map_or(Next::CompareAll, Next::Read);
         let mut keys = ChangedKeys::default();
         while let Next::Read(query) = next {
             let request = ChangesRequest::Page { query, cut: Some(self.id) };
@@ -228,7 +228,9 @@ impl GroupSnapshot<'_> {
             next = keys.add(query, page);
         }
         Ok(match next {
-            Next::Complete => Reader { later: keys, ..Reader::new(self, VecDeque::new()) },
+            Next::Complete if basis.prefers_lookups(keys.iter().len()) => {
+                Reader { later: keys, ..Reader::new(self, VecDeque::new()) }
+            }
             _ => self.scan(),
         })
     }

@@ -66,7 +66,13 @@ impl Rows for CountedRows {
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {
-        Box::new(self.0.scan(range, reverse).inspect(|_| self.1.increment(1)))
+        let count = |_: &_| self.1.increment(1);
+        if range.end.strip_prefix(&range.start[..]) != Some(&[0]) {
+            return Box::new(self.0.scan(range, reverse).inspect(count));
+        }
+        // The range has at most one row, and a point read skips most files by their filters.
+        let row = self.0.get(&range.start).map(|value| Some((range.start, value?)));
+        Box::new(row.transpose().into_iter().inspect(count))
     }
 }
 

@@ -46,6 +46,9 @@ impl Sending<'_> {
             let mut next = Next::Read(query);
             while let Next::Read(query) = next {
                 next = keys.add(query, self.page(side, query).await?);
+                if !ours[0].prefers_lookups(keys.iter().len()) {
+                    return Ok(Err("so many keys have changed that a scan is faster"));
+                }
             }
             if next == Next::CompareAll {
                 return Ok(Err("a log is too short, or has too many changes"));

@@ -13,13 +13,17 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_eval::large_writes::is_installing;
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
-use flotilla_topology::slot::SlotRange;
+use flotilla_topology::slot::{SLOT_COUNT, SlotRange};
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
 use std::io;
 
 /// A log is read up to this size plus that of the group's rows. Reading the rows is cheaper beyond.
 const LOG_BYTES_EXTRA: u64 = 64 << 20;
+/// Looking up one key takes about as long as scanning this many stored bytes.
+const SCAN_BYTES_PER_LOOKUP: u64 = 1024;
+/// A comparison of all rows also looks up every slot on both sides.
+const SLOT_LOOKUPS: u64 = 2 * SLOT_COUNT as u64;
 
 /// The writes that a group has at one position of its log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +96,11 @@ impl Basis {
             upto: self.applied,
             bytes_left: self.stored_bytes.saturating_add(LOG_BYTES_EXTRA),
         })
+    }
+
+    /// Whether looking up these many keys is faster than scanning all rows of the group.
+    pub fn prefers_lookups(&self, keys: usize) -> bool {
+        keys as u64 <= SLOT_LOOKUPS + self.stored_bytes / SCAN_BYTES_PER_LOOKUP
     }
 
     /// `other` has every write of this copy whose timestamp is lower than the result.
