@@ -85,7 +85,10 @@ fn the_runbook_and_a_needless_fence_both_lead_to_the_remedy_that_works() {
     crisis(&demo, "cut off by a failover. Bring `east` back.");
     let text =
         demo.status_says("and accepts its writes.\nloss:   The takeover of `default` lost no");
-    assert!(text.starts_with("writes: `west` took over `default` from `east` at "), "{text}");
+    assert!(
+        text.contains("exit status: 3\nwrites: `west` took over `default` from `east` at "),
+        "{text}"
+    );
     assert!(!text.contains("may hold writes that were cut off"), "{text}");
     demo.status_says("\nnext:   Bring `east` back.\n");
     demo.status_says("no step of their own:\n  problem: cluster `east` is fenced");
