@@ -22,8 +22,6 @@ mod time_series;
 
 mod checkpoints;
 
-mod capped_links;
-
 mod versions;
 
 mod definitions;

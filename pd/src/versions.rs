@@ -2,12 +2,13 @@
 //! the bandwidth caps that it has reached, from its heartbeats. No decision depends on these, so
 //! they are kept beside the state machine and added to the status on the way out.
 
-use crate::{capped_links, checkpoints};
+use crate::checkpoints;
 use flotilla_topology::api::{
     Call, ClusterMap, ClusterStatus, Facts, LockedKey, MemberVersion, NodeCheckpoint, PdRequest,
     RESTORE_PROBLEM_PREFIX, RewindCheckpoint, VERSION,
 };
 use flotilla_topology::ids::{Identity, Role};
+use flotilla_topology::regions::cap_notices;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -100,7 +101,7 @@ impl Versions {
                 facts.reached_caps.extend(caller.reached_caps.iter().cloned());
             }
         }
-        let notices = capped_links::notices(status, facts);
+        let notices = cap_notices(status, facts);
         if let Some(health) = &mut status.health {
             health.notices.extend(notices);
         }

@@ -13,6 +13,7 @@ use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
 use crate::admin::restore::sync_guard;
+use crate::admin::status::counted;
 use crate::admin::table::columns;
 use crate::exit::Exit;
 use crate::serve;
@@ -459,7 +460,9 @@ fn line(namespace: &NamespaceInfo) -> String {
         [vec![sync_in_words(namespace).to_owned()], options_in_words(namespace)].concat();
     let limit = namespace.options.size_limit;
     words.extend(limit.map(|it| format!("size limit {}", format_size(it.max_bytes.get()))));
-    format!("{name}, {partitions} groups, {replicas} replicas, {}", words.join(", "))
+    let groups = counted(*partitions as usize, "group");
+    let replicas = counted(*replicas as usize, "replica");
+    format!("{name}, {groups}, {replicas}, {}", words.join(", "))
 }
 
 /// The lines of `flotilla status` on namespaces. Neighbours with equal settings share a line if they
@@ -469,8 +472,8 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
         let NamespaceSpec { partitions, replicas, synced, .. } = info.spec;
         let synced = if synced { "synced" } else { "not synced" };
         let words = [vec![synced.to_owned()], options_in_words(info)].concat().join(", ");
-        let groups = if partitions == 1 { "group" } else { "groups" };
-        format!("{partitions} {groups} of {replicas} replicas, {words}")
+        let groups = counted(partitions as usize, "group");
+        format!("{groups} of {}, {words}", counted(replicas as usize, "replica"))
     };
     let is_numbered =
         |info: &NamespaceInfo| database_number(&info.spec.name).is_some_and(|n| n > 0);

@@ -267,7 +267,8 @@ fn node_line(status: &ClusterStatus, node: &NodeInfo) -> String {
     )
 }
 
-fn counted(count: usize, noun: &str) -> String {
+/// A number with its noun, in the singular or the plural.
+pub(super) fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 

@@ -10,7 +10,8 @@ async function headline(page, level, pattern, command) {
   await shows(page.locator("h1"), pattern);
   await eventually(async () => {
     assert.equal(await page.locator("#verdict").getAttribute("data-level"), level);
-    assert.match(await answer(page, "Next step").innerText(), new RegExp(`flotilla ${command}`));
+    const next = command === "failback" ? "recover" : command;
+    assert.match(await answer(page, "Next step").innerText(), new RegExp(`flotilla ${next}`));
     const folded = await page.locator("#consequences li").allTextContents();
     const text = [await page.locator("main").innerText(), ...folded].join("\n");
     const advised = text.match(/flotilla (failover|failback|switchover|link \w+)/g);

@@ -51,7 +51,9 @@ impl State {
         let (at_ms, incarnation) = (self.live.now_ms, self.durable.meta.incarnation);
         let peers = self.durable.counting_peers().map(|peer| peer.id);
         let heard = peers.filter(|id| self.voter.hears(*id, at_ms)).collect();
-        let rejoining = self.is_rejoining();
+        // Only the rewind shows a rejoin that a command runs.
+        let is_loading = self.map.homes.iter().any(|home| home.is_loading(incarnation));
+        let rejoining = self.is_rejoining() || is_loading;
         self.live.settling.observe(Observation { at_ms, heard, incarnation, rejoining });
     }
 }

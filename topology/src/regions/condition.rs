@@ -155,7 +155,7 @@ impl fmt::Display for Defect {
             Defect::Fenced => "is fenced",
             Defect::Absent => "lacks the namespace",
             Defect::Suspect => "was wiped or restored, by the last report of its syncer",
-            Defect::Unreported => "has no PD that answers with a current store",
+            Defect::Unreported => "has no working PD",
             Defect::Stalled => "is not committing writes",
             Defect::Restoring => "has an unfinished restore",
             Defect::Filling => "is still being filled from a peer",

@@ -166,7 +166,16 @@ impl Regions<'_> {
                 self.awaited(home, namespace)?
             }
             Defect::NoLease => self.lacks_votes(home, namespace)?,
-            defect @ Defect::Unconfirmed => (defect.to_string(), self.unconfirmed(home, namespace)),
+            defect @ Defect::Unconfirmed => {
+                let cause = match self.policy_at(home, namespace).and_then(|it| it.alone_after_ms) {
+                    Some(ms) => format!(
+                        "gets no confirmation from another region, and goes on alone after {} s",
+                        ms.div_ceil(1000)
+                    ),
+                    None => defect.to_string(),
+                };
+                (cause, self.unconfirmed(home, namespace))
+            }
             defect @ (Defect::Unreachable | Defect::Leaderless | Defect::Stalled)
                 if self.is_protected(home, namespace) =>
             {
@@ -371,12 +380,14 @@ impl Regions<'_> {
         };
         let down = needed.iter().find(|id| !self.runs(**id));
         let isolated = needed.iter().filter(|id| dead_links(id) > 0);
-        // Of the two ends of one dead link, the one that the others have left behind.
+        // Of the two ends of one dead link, the one that the others have left behind, or else the
+        // one that is returning.
         let is_away = |id: ClusterId| self.others(id).any(|other| other.awaits(id));
         let lacks_majority =
             |id: ClusterId| self.facts.get(&id).is_some_and(|it| !it.absent_voters.is_empty());
         let isolated = isolated.max_by_key(|id| {
-            (dead_links(id), self.is_fenced(**id), is_away(**id), lacks_majority(**id))
+            let is_left = (self.is_fenced(**id), is_away(**id), lacks_majority(**id));
+            (dead_links(id), is_left, self.is_returning(**id))
         });
         down.or(isolated).map(|id| self.name(*id))
     }

@@ -71,6 +71,7 @@ impl Regions<'_> {
             let clusters = self.clusters().into_iter();
             clusters.filter_map(|id| self.past_loss(id, name, takeover)).collect()
         });
+        loss.push_each(namespaces, |name| Vec::from_iter(self.after_rejoin(name)));
         if let Some(name) = self.keeps_cut_off_file() {
             let sentence = format!("`{name}` keeps a file of writes that a takeover has undone.");
             loss.push(Severity::Warn, &sentence);
@@ -103,6 +104,13 @@ impl Regions<'_> {
             Defect::CutOff if home.is_some_and(|home| self.is_lossless(home, id, namespace)) => {
                 (Severity::Warn, "The takeover of", " has not finished".to_owned())
             }
+            Defect::CutOff if self.is_superseded(id, namespace) => return None,
+            // Only the new home's PD has the proof.
+            Defect::CutOff if home.is_some_and(|home| self.may_have_proof(home, id, namespace)) => {
+                let home = self.name(home?);
+                let tail = format!(" from `{name}` lost a write is unknown until `{home}` answers");
+                (Severity::Warn, "Whether the takeover of", tail)
+            }
             Defect::CutOff => {
                 let tail = format!(" may be missing: the home has moved without `{name}`");
                 (Severity::Bad, "Acknowledged writes to", tail)
@@ -114,6 +122,37 @@ impl Regions<'_> {
             _ => return None,
         };
         Some(Sentence::new(level, head, tail))
+    }
+
+    /// Whether a cluster has begun its rejoin, and so saved its writes, while a later failover may
+    /// have cut off those of another.
+    fn is_superseded(&self, id: ClusterId, namespace: &str) -> bool {
+        let Some(known) = self.home(namespace) else { return false };
+        let home = known.home.cluster;
+        let Some(own) = self.statuses.get(&home) else { return false };
+        let Some(last) = known.failed_over_from.filter(|last| *last != id) else { return false };
+        !own.has_fenced(id)
+            && own.awaits(last)
+            && self.defect(last, namespace) == Some(Defect::CutOff)
+            && !self.is_lossless(home, last, namespace)
+    }
+
+    /// Whether the PD of `home` is silent, and its takeover from `from` may have been lossless.
+    fn may_have_proof(&self, home: ClusterId, from: ClusterId, namespace: &str) -> bool {
+        let mut policies = self.facts.values().filter_map(|it| it.failover.get(namespace));
+        let is_manual = self.is_fenced(from) && !self.is_expected(from);
+        !self.statuses.contains_key(&home) && !is_manual && policies.any(|it| it.waits)
+    }
+
+    /// How the last failover has ended. No PD knows what an operator's command has saved.
+    fn after_rejoin(&self, namespace: &str) -> Option<Sentence> {
+        let known = self.home(namespace)?;
+        let old = self.statuses.get(&known.failed_over_from?)?;
+        let is_back = !self.may_await(known.home.cluster, old.map.cluster)
+            && matches!(self.defect(old.map.cluster, namespace), None | Some(Defect::CutOff));
+        let head = format!("`{}` has rejoined after the failover of", old.map.name);
+        let tail = ": if it held writes that were cut off, the rejoin saved them to a file";
+        is_back.then(|| Sentence::new(Severity::Ok, head, tail))
     }
 
     fn may_await(&self, home: ClusterId, id: ClusterId) -> bool {

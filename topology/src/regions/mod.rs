@@ -5,6 +5,7 @@
 //! module, so that a command accepts what the others advise. Start with `condition`.
 
 mod after;
+mod capped_links;
 mod condition;
 mod crisis;
 mod history;
@@ -20,6 +21,7 @@ mod tests;
 
 pub use crate::older_peers::{REJOINING_NOTICE_PREFIX, expected_return_notice};
 pub use after::{Change, Consequence, Vote};
+pub use capped_links::cap_notices;
 pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
 pub use history::{AtRisk, History};

@@ -30,28 +30,33 @@ impl Regions<'_> {
         consequences: &BTreeMap<String, Vec<usize>>,
         silent: &[String],
     ) -> (NextStep, Statement) {
-        let needs_repair = self
-            .statuses
-            .values()
-            .find(|at| at.problems.len() > consequences.get(&at.map.name).map_or(0, Vec::len));
-        let needs_repair = self.lost_stores.first().or(needs_repair.map(|at| &at.map.name));
+        let repair = self.statuses.values().find_map(|at| {
+            let explained = consequences.get(&at.map.name);
+            let is_own = |index: &usize| explained.is_none_or(|it| !it.contains(index));
+            let problem = &at.problems[(0..at.problems.len()).find(is_own)?];
+            Some(format!("Fix this in `{}`: {}.", at.map.name, problem.trim_end_matches('.')))
+        });
+        let remedy = crisis.map(|it| self.step_in(it));
+        let waits = remedy.as_ref().is_none_or(|(step, _)| *step == NextStep::Wait);
         let is_urgent = crisis.is_some_and(|it| it.kind < CrisisKind::OneCopy);
         // A return may never finish behind a cap, so waiting for it does not come first.
-        let may_name_cap = silent.is_empty() && !is_urgent && crisis.is_none_or(|it| it.waits);
+        let may_name_cap = silent.is_empty() && !is_urgent && waits;
         let capped = self.statuses.values().find_map(|at| self.advice_at_cap(at));
         let ask = |name: &str| format!("Find out why the PD of `{name}` does not answer.");
         let (step, text) = if let Some(advice) = capped.filter(|_| may_name_cap) {
             (NextStep::Repair, advice)
-        } else if let Some(crisis) = crisis {
-            let step = if crisis.waits { NextStep::Wait } else { NextStep::Remedy };
-            (step, crisis.advice().to_owned())
+        } else if let Some(remedy) = remedy {
+            remedy
         } else if let Some(name) = silent.iter().find(|name| self.is_protected_home(name)) {
             // The links take some seconds to show that the whole region is lost.
             (NextStep::Wait, await_takeover(&ask(name)))
         } else if let Some(name) = silent.first() {
             (NextStep::Repair, ask(name))
-        } else if let Some(name) = needs_repair {
-            (NextStep::Repair, format!("See the first problem of `{name}`."))
+        } else if let Some(name) = self.lost_stores.first() {
+            let text = format!("Restore or rebuild the PD of `{name}`, which has lost its data.");
+            (NextStep::Repair, text)
+        } else if let Some(text) = repair {
+            (NextStep::Repair, text)
         } else if !consequences.is_empty() {
             (NextStep::Wait, "Wait.".to_owned())
         } else if let Some(name) = self.keeps_cut_off_file() {
@@ -75,28 +80,22 @@ impl Regions<'_> {
         })
     }
 
-    /// What to do if a home in this cluster is alone at a bandwidth cap, and nothing slows its
-    /// writers. Slower writers do not shorten a full sync, so the link must be sending the log.
-    fn advice_at_cap(&self, at: &ClusterStatus) -> Option<String> {
-        let (home, facts) = (at.map.cluster, &self.facts[&at.map.cluster]);
-        let namespace = facts.alone.iter().find(|name| {
-            let policy = self.policy_at(home, name);
-            facts.leased.contains(name)
-                && policy.is_some_and(|it| !it.strict && it.alone_after_ms.is_none())
-        })?;
-        let (peer, bytes) = at
-            .links
-            .iter()
-            .filter(|it| it.state.is_served())
-            .find_map(|link| facts.reached_caps.get_key_value(&at.map.peer(link.peer)?.name))?;
-        let action = Action::SlowWriters(self.policy_name(home, namespace), self.name(home));
-        Some(format!(
-            "The home `{}` is alone, and its link to `{peer}` is at its bandwidth cap of {}mbit. \
-             If the lag does not fall, raise the syncers' `bandwidth`, or slow the writers with \
-             {action}.",
-            at.map.name,
-            (*bytes as f64 * 8.0 / 1e5).round() / 10.0
-        ))
+    /// The advice of a crisis, with `flotilla recover` in place of the kinds of rejoin.
+    fn step_in(&self, crisis: &Crisis) -> (NextStep, String) {
+        let (advice, remedy) = (crisis.advice(), &crisis.remedy);
+        match &remedy.action {
+            Some(Action::Failback(name) | Action::Rejoin(name))
+                if remedy.start.is_none() && self.rejoin_advances(name) =>
+            {
+                (NextStep::Wait, format!("Wait: `{name}` is rejoining."))
+            }
+            Some(action @ (Action::Failback(_) | Action::Rejoin(_))) => {
+                let recover = Action::Recover.to_string();
+                (NextStep::Remedy, advice.replace(&action.to_string(), &recover))
+            }
+            _ if crisis.waits => (NextStep::Wait, advice.to_owned()),
+            _ => (NextStep::Remedy, advice.to_owned()),
+        }
     }
 
     /// By cluster name, the problems that follow from a crisis or from a return.
@@ -111,7 +110,7 @@ impl Regions<'_> {
     }
 
     /// Whether a former home is in an automatic return, or has only just finished one.
-    fn is_returning(&self, id: ClusterId) -> bool {
+    pub(super) fn is_returning(&self, id: ClusterId) -> bool {
         let mut homes = self.others(id).flat_map(|at| &at.map.homes);
         let is_settling = self.facts.get(&id).is_some_and(|it| it.settling && it.may_rejoin);
         self.returns_by_itself(id)

@@ -35,6 +35,8 @@ pub enum Action {
     DropStrict(String, String),
     /// Slow the writers of this namespace, or set of databases, while this home is alone.
     SlowWriters(String, String),
+    /// Follow the remedies that lose no acknowledged write.
+    Recover,
 }
 
 impl Action {
@@ -51,6 +53,7 @@ impl Action {
             }
             Action::Failback(to) => add(&["failback", "--to", to]),
             Action::Rejoin(name) => add(&["link", "rejoin", name]),
+            Action::Recover => add(&["recover"]),
             Action::Fence(name) => add(&["link", "fence", name]),
             Action::DropLease(name, at) => {
                 add(&["namespace", "home", name, at, "--manual", "--force"])

@@ -2,7 +2,7 @@
 
 use super::remedy::Steps;
 use super::{Action, Regions};
-use crate::api::{ClusterStatus, Standing};
+use crate::api::{ClusterStatus, LinkState, Standing};
 use crate::ids::ClusterId;
 
 impl ClusterStatus {
@@ -21,13 +21,18 @@ impl Regions<'_> {
         }
         let is_needed = |it: ClusterId| it == id || !self.is_fenced(it);
         let is_automatic = self.returns_by_itself(id);
-        let start = match is_automatic {
+        let is_settling = self.is_settling(id);
+        let start = match is_automatic || is_settling {
             true => self.blocks_return(id, is_needed),
             false => self.to_start(is_needed),
         };
         let resume = self.to_resume(is_needed);
         if resume.is_some() || is_automatic || (self.is_expected(id) && start.is_some()) {
             return Steps::Do(start, resume);
+        }
+        // A command would only wait for the same elections and reconnects.
+        if is_settling && start.is_none() && self.to_start(is_needed).is_some() {
+            return Steps::Do(None, None);
         }
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
@@ -60,7 +65,24 @@ impl Regions<'_> {
             || (facts.may_rejoin && self.is_expected(id) && self.others(id).any(will_ask))
     }
 
-    /// The cluster without which an automatic return cannot go on.
+    pub(super) fn is_settling(&self, id: ClusterId) -> bool {
+        self.facts.get(&id).is_some_and(|it| it.settling)
+    }
+
+    /// Whether a command has begun the rejoin of the cluster with this name, and that rejoin is
+    /// advancing. No PD knows whether the command still runs, so the crisis goes on naming it.
+    pub(super) fn rejoin_advances(&self, name: &str) -> bool {
+        let Some(own) = self.statuses.values().find(|it| it.map.name == name) else { return false };
+        let id = own.map.cluster;
+        let is_cut_off = own.homes().iter().any(|it| self.cut_off_ms(id, &it.namespace).is_some());
+        let is_loading = own.map.homes.iter().any(|it| it.is_loading(own.map.incarnation));
+        let has_begun = !self.is_fenced(id) && (is_cut_off || is_loading);
+        let mut links = self.others(id).flat_map(|other| &other.links);
+        let is_syncing = links.any(|it| it.peer == id && it.state == LinkState::Merging);
+        has_begun && (is_syncing || self.is_settling(id))
+    }
+
+    /// The cluster without which a return cannot go on.
     fn blocks_return(
         &self,
         id: ClusterId,

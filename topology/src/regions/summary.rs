@@ -102,7 +102,7 @@ impl Regions<'_> {
         let mut writes = Statement { level: Severity::Ok, text: String::new() };
         let mut loss = writes.clone();
         if self.statuses.is_empty() {
-            writes.push(Severity::Warn, "Unknown: no PD answers with a current store.");
+            writes.push(Severity::Warn, "Unknown: every PD is unreachable or has lost its data.");
             loss.push(Severity::Warn, "Unknown.");
         } else if namespaces.is_empty() {
             writes.push(Severity::Warn, "No namespace exists.");

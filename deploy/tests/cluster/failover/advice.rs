@@ -1,6 +1,6 @@
 //! Through takeovers and returns, the status advises only what is needed.
 
-use crate::harness::{Demo, TIMEOUT, alone};
+use crate::harness::{Demo, TIMEOUT, alone, eventually, flotilla, output_text};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 
@@ -10,6 +10,8 @@ const POLL_PERIOD: Duration = Duration::from_millis(200);
 /// For this long after a fault has ended, the lost region may still be out of contact.
 const RECONNECT_MAX: Duration = Duration::from_secs(10);
 const FAULTS: [&str; 4] = ["kill", "kill", "isolate", "pause"];
+const THREE_REGIONS: [&str; 6] =
+    ["--datacenters", "east,west,north", "--nodes", "1", "--partitions", "1"];
 
 fn items(list: &Json) -> &[Json] {
     list.as_array().map(Vec::as_slice).unwrap_or_default()
@@ -49,7 +51,7 @@ fn mistake(status: &Json, lost: Option<&str>) -> Option<&'static str> {
 
 /// Polls the status until it `is_done`. It may ask for the region `lost` for at most `lost_for`.
 /// In a return, it may not do that again once it has said to wait.
-fn watch(demo: &Demo, lost: &str, mut lost_for: Duration, is_done: impl Fn(&Json) -> bool) {
+fn watch(demo: &Demo, lost: &str, mut lost_for: Duration, is_done: impl Fn(&Json) -> bool) -> Json {
     let (began, mut last) = (Instant::now(), Json::Null);
     loop {
         let (asked, lost) = (Instant::now(), (began.elapsed() < lost_for).then_some(lost));
@@ -61,7 +63,7 @@ fn watch(demo: &Demo, lost: &str, mut lost_for: Duration, is_done: impl Fn(&Json
         }
         assert_eq!(mistake(&status, lost), None, "{status:#}");
         if is_done(&status) {
-            return;
+            return status;
         }
         if summary["step"] == "wait" && lost_for <= RECONNECT_MAX {
             lost_for = Duration::ZERO;
@@ -71,15 +73,23 @@ fn watch(demo: &Demo, lost: &str, mut lost_for: Duration, is_done: impl Fn(&Json
     }
 }
 
-#[test]
-#[ignore = "slow: run by make test-extra"]
-fn the_status_advises_no_wrong_or_needless_step_through_takeovers_and_returns() {
+/// Watches the takeover from `lost`, and returns the new home.
+fn watch_takeover(demo: &Demo, lost: &str) -> &'static str {
+    let status = watch(demo, lost, TIMEOUT, |status| {
+        let (summary, takeover) = (&status["summary"], &status["summary"]["takeovers"][0]);
+        takeover["from"] == lost && takeover["lossless"] == true && summary["step"] == "remedy"
+    });
+    let to = status["summary"]["takeovers"][0]["to"].as_str();
+    ["east", "west", "north"].into_iter().find(|it| Some(*it) == to).expect("a region")
+}
+
+fn takeovers_and_returns(topology: &[&str]) {
     let rounds = std::env::var("FLOTILLA_TAKEOVER_ROUNDS");
     let rounds = rounds.map_or(ROUNDS, |it| it.parse().expect("a number of rounds"));
     let _machine = alone();
-    let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
+    let demo = Demo::start(topology);
     demo.automate(&["--wait-regions", "1"]);
-    let (mut home, mut standby) = ("east", "west");
+    let mut home = "east";
     for (round, fault) in FAULTS.into_iter().cycle().take(rounds).enumerate() {
         println!("round {round}: {fault} {home}");
         let value = round.to_string();
@@ -88,10 +98,7 @@ fn the_status_advises_no_wrong_or_needless_step_through_takeovers_and_returns() 
         demo.is_protected(home);
 
         demo.ctl(&[fault, home]);
-        watch(&demo, home, TIMEOUT, |status| {
-            let (summary, takeover) = (&status["summary"], &status["summary"]["takeovers"][0]);
-            takeover["to"] == standby && takeover["lossless"] == true && summary["step"] == "remedy"
-        });
+        let standby = watch_takeover(&demo, home);
         assert_eq!(demo.redis(standby, 0).call(&["GET", "round"]), value);
         demo.redis(standby, 0).becomes(&["SET", "alone", &value], "OK");
 
@@ -101,8 +108,87 @@ fn the_status_advises_no_wrong_or_needless_step_through_takeovers_and_returns() 
             _ => demo.ctl(&["heal"]),
         };
         watch(&demo, home, RECONNECT_MAX, |status| status["healthy"] == true);
-        std::mem::swap(&mut home, &mut standby);
+        home = standby;
     }
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_advises_no_wrong_or_needless_step_through_takeovers_and_returns() {
+    takeovers_and_returns(&["--witness", "--nodes", "1", "--partitions", "1"]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_of_three_regions_advises_no_wrong_or_needless_step() {
+    takeovers_and_returns(&THREE_REGIONS);
+}
+
+/// Runs `flotilla recover`, during which the status may ask for no region.
+fn watch_recover(demo: &Demo) {
+    let (state, out) = (demo.state.clone(), demo.file("saved.jsonl").display().to_string());
+    let recover = std::thread::spawn(move || {
+        flotilla(&["recover", "--yes", "--timeout", "120s", "--out", &out, "--state", &state])
+    });
+    let mut wrong = None;
+    while !recover.is_finished() {
+        let status = demo.status_json();
+        let next = status["summary"]["next"]["text"].to_string();
+        if wrong.is_none() && (next.contains("Bring") || next.contains("failback --to")) {
+            wrong = Some(status);
+        }
+        std::thread::sleep(POLL_PERIOD);
+    }
+    let output = recover.join().expect("the output of recover");
+    assert!(output.status.success(), "{}", output_text(&output));
+    assert!(wrong.is_none(), "{:#}", wrong.unwrap_or_default());
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn recover_brings_back_a_home_that_died_during_the_return_of_its_predecessor() {
+    let _machine = alone();
+    let demo = Demo::start(&THREE_REGIONS);
+    demo.automate(&["--wait-regions", "1", "--strict"]);
+    demo.redis("east", 0).becomes(&["SET", "first", "v"], "OK");
+    demo.wait_healthy();
+    demo.is_protected("east");
+    demo.ctl(&["kill", "east"]);
+    let (second, third) = eventually("a survivor accepts writes", || {
+        let accepts = |name: &str| demo.redis(name, 0).try_call(&["SET", "second", "v"]).is_ok();
+        let found = [("west", "north"), ("north", "west")].into_iter().find(|it| accepts(it.0));
+        found.ok_or_else(|| output_text(&demo.tool(&["status"])))
+    });
+
+    // The return cannot finish while this link is paused.
+    demo.does(&["link", "pause", "east", "--cluster", second]);
+    demo.ctl(&["restart", "east"]);
+    eventually("both survivors have lifted the fence", || {
+        let status = demo.status_json();
+        let peers = items(&status["clusters"]).iter().flat_map(|it| items(&it["map"]["peers"]));
+        let lifted = peers.filter(|it| it["name"] == "east" && it["standing"] != "fenced").count();
+        if lifted == 2 { Ok(()) } else { Err(format!("{status:#}")) }
+    });
+    eventually("east rewinds", || match demo.redis("east", 0).try_call(&["GET", "first"]) {
+        Err(refusal) if refusal.starts_with("LOADING") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    demo.ctl(&["kill", second]);
+    demo.status_says(&format!("run `flotilla failover --to {third}`"));
+    demo.moves_home(&["failover", "--to", third]);
+    let status = demo.status_says(&format!("missing: the home has moved without `{second}`"));
+    assert!(!status.contains("missing: the home has moved without `east`"), "{status}");
+
+    demo.ctl(&["restart", second]);
+    demo.does_when_possible(&["link", "resume", "east", "--cluster", second]);
+    demo.status_says(&format!("Run `flotilla failback --to {second}`."));
+    demo.status_says("next:   Run `flotilla recover`.");
+    watch_recover(&demo);
+    demo.status_says(&format!("`{second}` has rejoined after the failover of `default`"));
+    demo.redis(third, 0).becomes(&["SET", "third", "v"], "OK");
+    demo.redis(second, 0).becomes(&["EXISTS", "first", "second", "third"], "3");
     demo.verify_equal();
     demo.stop();
 }

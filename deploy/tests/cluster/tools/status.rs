@@ -98,10 +98,9 @@ fn a_lost_quorum_is_reported_although_all_groups_were_parked() {
             Err(format!("{at_node}, {at_pd:?}"))
         }
     });
-    assert_eq!(
-        demo.status_shows("has no leader").unwrap().matches("has no leader").count(),
-        GROUPS
-    );
+    let status = demo.status_shows("has no leader").unwrap();
+    let (_summary, clusters) = status.split_once("\ncluster ").unwrap();
+    assert_eq!(clusters.matches("has no leader").count(), GROUPS);
     assert_eq!(demo.tool(&["status", "--wait", "--timeout", "1ms"]).status.code(), Some(5));
     assert_eq!(demo.tool(&["member", "ok-to-stop", "east-n9"]).status.code(), Some(2));
 

@@ -6,11 +6,11 @@ use crate::api::{
     PeerCluster, Standing, Status,
 };
 use crate::ids::ClusterId;
-use crate::regions::{Action, CrisisKind, NextStep, Regions, Severity, Summary};
+use crate::regions::{Action, CrisisKind, NextStep, Regions, Severity, Summary, cap_notices};
 use crate::stamp::Hlc;
 
 const NORTH: ClusterId = ClusterId(3);
-const FAILBACK: &str = "Run `flotilla failback --to east`.";
+const RECOVER: &str = "Run `flotilla recover`.";
 const WAIT: &str = "Wait for a takeover. If there is none within 30 s, bring `east` back.";
 
 fn summary(all: &[&Status]) -> Summary {
@@ -79,7 +79,7 @@ fn a_silent_pd_a_lost_store_and_a_saved_file_are_not_passed_over() {
     east.facts.cut_off_files = true;
     assert_eq!(summary(&[&east, &west]).loss.level, Severity::Warn);
     east.facts.store_lost = true;
-    assert_eq!(advice(&[&east, &west]), "See the first problem of `east`.");
+    assert!(advice(&[&east, &west]).starts_with("Restore or rebuild the PD of `east`"));
     assert_eq!(summary(&[&east]).loss.text, "Unknown.");
 }
 
@@ -162,7 +162,7 @@ fn an_automatic_return_needs_an_operator_only_if_it_is_stuck() {
     assert_eq!(advice(&[&east, &west]), "Bring `east` back.");
     east.facts.unheard_voters.clear();
     east.facts.may_rejoin = false;
-    assert_eq!(advice(&[&east, &west]), FAILBACK);
+    assert_eq!(advice(&[&east, &west]), RECOVER);
 
     // The new incarnation reopens the groups and the connections.
     (east.facts.may_rejoin, east.facts.rejoining, east.facts.settling) = (true, true, true);
@@ -203,10 +203,15 @@ fn a_home_that_is_alone_at_a_cap_is_advised_to_slow_its_writers() {
     east.facts.alone = vec!["jobs".into()];
     east.problems = vec!["alone".into()];
     let text = advice(&[&east, &west]);
-    assert!(text.contains("to `west` is at its bandwidth cap of 8mbit."), "{text}");
+    assert!(text.contains("to `west` is at its bandwidth cap of 8mbit:"), "{text}");
     assert!(text.ends_with("home jobs east --auto --alone-after 2s`."), "{text}");
+    let notices = |at: &Status| String::from_iter(cap_notices(&at.cluster, &at.facts));
+    assert_eq!(notices(&east), text.trim_end_matches('.').replace("The", "the"));
     policy(&mut east).alone_after_ms = Some(2_000);
-    assert_eq!(advice(&[&east, &west]), "See the first problem of `east`.");
+    assert_eq!(advice(&[&east, &west]), "Fix this in `east`: alone.");
+    assert!(notices(&east).ends_with("until the link has caught up"));
+    east.facts.leased.clear();
+    assert_eq!(notices(&east), "", "the home is elsewhere");
 
     let [east, mut west] = replaced();
     west.map.peers[0].standing = Standing::Returning;
@@ -234,7 +239,7 @@ fn a_paused_link_is_resumed_before_any_rejoin() {
         assert_eq!(advice(&[&east, &west]), "Run `flotilla link resume west --cluster east`.");
     }
     east.map.peers[0].paused = false;
-    assert_eq!(advice(&[&east, &west]), FAILBACK);
+    assert_eq!(advice(&[&east, &west]), RECOVER);
 }
 
 #[test]
@@ -258,8 +263,30 @@ fn a_strict_home_without_its_standby_has_two_choices() {
 }
 
 #[test]
-fn the_old_view_of_a_fenced_region_accuses_no_other() {
-    // West died while east was returning, and an operator has failed over to north.
+fn a_home_that_will_go_on_alone_is_not_called_strict() {
+    let [_, mut west] = replaced();
+    west.facts.unconfirmed = vec!["jobs".into()];
+    policy(&mut west).alone_after_ms = Some(30_000);
+    let text = summary(&[&west]).writes.text;
+    assert!(text.ends_with("goes on alone after 30 s.") && !text.contains("strict"), "{text}");
+}
+
+#[test]
+fn a_rejoin_by_command_is_awaited_only_while_it_advances() {
+    let [east, mut west] = replaced();
+    west.facts.expected_returns.clear();
+    assert_eq!(advice(&[&west]), "Bring `east` back, then run `flotilla recover`.");
+    west.map.peers[0].standing = Standing::Returning;
+    west.links[0].state = LinkState::Merging;
+    assert_eq!(advice(&[&east, &west]), "Wait: `east` is rejoining.");
+    let remedy = Regions::of([&east, &west]).crises().remove(0).remedy;
+    assert_eq!(remedy.action, Some(Action::Failback("east".into())));
+    west.links[0].state = LinkState::Refused;
+    assert_eq!(advice(&[&east, &west]), RECOVER);
+}
+
+/// West died while east was returning, and an operator has failed over to north.
+fn failed_over_again() -> [Status; 3] {
     let ([mut east, _], [_, mut west]) = (healthy(), replaced());
     assign(&mut east, NORTH, HomeState::ReadOnly);
     east.map.peers[0].standing = Standing::Fenced;
@@ -272,6 +299,67 @@ fn the_old_view_of_a_fenced_region_accuses_no_other() {
     north.map.peers.push(peer(EAST, "east"));
     east.map.peers.push(peer(NORTH, "north"));
     west.map.peers.push(peer(NORTH, "north"));
+    north.map.homes[0].failed_over_from = Some(WEST);
+    [east, west, north]
+}
+
+#[test]
+fn a_running_region_is_not_asked_for_while_a_rejoin_settles() {
+    let [east, mut west, mut north] = failed_over_again();
+    assign(&mut west, NORTH, HomeState::ReadOnly);
+    west.map.peers[0].standing = Standing::Live;
+    west.facts.settling = true;
+    assert_eq!(advice(&[&east, &west, &north]), RECOVER);
+    assert!(advice(&[&west, &north]).starts_with("Bring `east` back"));
+    health(&mut west).leaderless.push(GROUP);
+    assert_eq!(advice(&[&east, &west, &north]), "Wait.");
+    health(&mut west).leaderless.clear();
+    north.map.syncers[0].alive = false;
+    assert_eq!(advice(&[&east, &west, &north]), "Wait.");
+    west.facts.settling = false;
+    assert!(advice(&[&east, &west, &north]).starts_with("Bring `north` back"));
+}
+
+#[test]
+fn of_the_ends_of_a_dead_link_the_returning_one_is_named() {
+    let [mut east, mut west] = automatic();
+    east.facts.rejoining = true;
+    west.links[0].state = LinkState::Disconnected;
+    assert_eq!(Regions::of([&east, &west]).to_start(|_| true).as_deref(), Some("east"));
+}
+
+#[test]
+fn the_loss_names_the_last_failover_and_says_how_it_ended() {
+    let [mut east, _, mut north] = failed_over_again();
+    let blames = |all: &[&Status]| {
+        let text = summary(all).loss.text;
+        ["without `east`", "without `west`"].map(|it| text.contains(it))
+    };
+    health(&mut north).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
+    north.map.peers[1].standing = Standing::Fenced;
+    assert_eq!(blames(&[&north]), [true, true]);
+    north.map.peers[1].standing = Standing::Returning;
+    assert_eq!(blames(&[&east, &north]), [false, true]);
+
+    // Before that failover, west is the home, and does not answer.
+    for at in [&mut east, &mut north] {
+        assign(at, WEST, HomeState::ReadOnly);
+        at.map.peers[0].standing = Standing::Live;
+    }
+    health(&mut north).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
+    assert_eq!(blames(&[&east, &north]), [true, false]);
+    policy(&mut north).waits = true;
+    assert!(summary(&[&east, &north]).loss.text.contains("is unknown until `west` answers."));
+
+    let [east, mut west] = replaced();
+    west.map.peers[0].standing = Standing::Live;
+    health(&mut west).homes[0].cut_off.clear();
+    assert!(summary(&[&east, &west]).loss.text.starts_with("`east` has rejoined after the"));
+}
+
+#[test]
+fn the_old_view_of_a_fenced_region_accuses_no_other() {
+    let [east, mut west, north] = failed_over_again();
     for (standing, home) in [(Standing::Fenced, WEST), (Standing::Returning, NORTH)] {
         assign(&mut west, home, HomeState::Closing);
         health(&mut west).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
