@@ -2,6 +2,7 @@
 //!
 //! It keeps no state, so it can be interrupted and run again. `plan` makes the decisions.
 
+mod fence;
 mod plan;
 mod step;
 #[cfg(test)]
@@ -16,18 +17,16 @@ use clap::Args;
 use flotilla_procedures::clusters::{Clusters, timed_out};
 use flotilla_procedures::report::{Acknowledged, Report};
 use flotilla_topology::api::Status;
+use flotilla_topology::database::join_names;
 use flotilla_topology::regions::{Action, Regions};
 use flotilla_topology::units::parse_duration;
-use plan::{Advice, Course};
+use plan::{Advice, Course, Obstacle};
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use step::Step;
-
-/// How often the reason for waiting is printed.
-const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Arguments of `flotilla recover`.
 #[derive(Debug, Args)]
@@ -69,11 +68,10 @@ async fn recover(
 ) -> anyhow::Result<()> {
     let mut course = Course::default();
     let mut deadline = Instant::now() + args.timeout;
-    let mut printed = Instant::now();
     let mut approved: Option<Step> = None;
     loop {
         let (statuses, silent) = read(clusters, known).await?;
-        let (advice, why) = Advice::of(&statuses, &silent);
+        let (advice, why) = Box::pin(advise(clusters, &statuses, &silent)).await;
         let now = Instant::now();
         let (is_due, is_late) = (course.is_due(&advice, now) || args.dry_run, now >= deadline);
         match advice {
@@ -81,10 +79,12 @@ async fn recover(
                 conclude(&statuses, report);
                 return Ok(());
             }
-            Advice::Stop(obstacle) if is_due || is_late => return Err(obstacle.error(&why)),
-            Advice::Wait if args.dry_run => {
+            Advice::Wait | Advice::Stop(Obstacle::NoTakeover) if args.dry_run => {
                 report.say(format!("it would now wait: {why}"));
                 return Ok(());
+            }
+            Advice::Stop(obstacle) if is_due || (is_late && obstacle != Obstacle::NoTakeover) => {
+                return Err(obstacle.error(&why));
             }
             Advice::Take(step) if is_due && course.is_futile(&step) => {
                 bail!("stopped, because {step} has not changed the status: {why}")
@@ -107,14 +107,33 @@ async fn recover(
                     return Ok(());
                 }
                 course.record(step);
-                printed = Instant::now();
             }
-            _ if printed.elapsed() >= PRINT_INTERVAL => {
-                printed = now;
-                report.print(&format!("waiting: {why}"));
+            _ => {
+                if let Some(line) = course.progress(&statuses, &why, now, deadline) {
+                    report.print(&line);
+                }
             }
-            _ => {}
         }
+    }
+}
+
+/// [`Advice::of`], unless it is a rejoin that can lose writes. Only the nodes can tell that.
+async fn advise(clusters: &Clusters, statuses: &[Status], silent: &[String]) -> (Advice, String) {
+    let (advice, why) = Advice::of(statuses, silent);
+    let Advice::Take(Step::Failback(name) | Step::Rejoin(name)) = advice.clone() else {
+        return (advice, why);
+    };
+    match fence::at_risk(clusters, statuses, &name).await {
+        Ok(names) if names.is_empty() => (advice, why),
+        Ok(names) => {
+            let why = format!(
+                "without a home, some writes to `{}` may not survive the rejoin of a fenced \
+                 cluster (see \"After a fence\" in the manual). {why}",
+                join_names(names)
+            );
+            (Advice::Stop(Obstacle::Choice), why)
+        }
+        Err(error) => (Advice::Stop(Obstacle::Down), format!("{error:#}")),
     }
 }
 

@@ -396,11 +396,16 @@ class Scenario:
         assert output.index("safe time of") < output.rindex("Run flotilla failover"), output
         assert succeeds(self.client("paris-3"), "INCR", "writes")
         self.set_network("virginia", "up")
-        # The other databases have no home, so the failback is the operator's choice.
+        # Database 1 has no home, so a key in it makes the failback the operator's choice.
+        fenced = self.client("virginia-3")
+        fenced.call("SELECT", "1")
+        wait_for("virginia accepts a write", lambda: succeeds(fenced, "SET", "exposed", "v"))
         output = self.play("recover.yml", fails=True)
         assert "the choice is yours" in output and "failback --to virginia" in output, output
+        fenced.call("DEL", "exposed")
+        self.play_twice("recover.yml")
+        assert writers() == ["paris"]
         self.play_twice("failback.yml")
-        self.play_again("recover.yml")
         assert writers() == ["virginia"]
         self.flotilla("verify", "--timeout=60s")
 

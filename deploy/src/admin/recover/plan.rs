@@ -2,15 +2,18 @@
 
 use super::step::Step;
 use crate::exit::{self, Exit};
-use flotilla_topology::api::{LinkState, Standing, Status};
-use flotilla_topology::database::join_names;
-use flotilla_topology::regions::{Action, Defect, Regions, Remedy};
+use flotilla_topology::api::{LinkState, Status};
+use flotilla_topology::regions::{Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy};
 use std::time::{Duration, Instant};
 
 /// How long the status must advise a step before it is taken. Reports are a second or two old.
 pub const STEP_AFTER: Duration = Duration::from_secs(2);
 /// How long a reason to give up must last. The status shows any change within this time.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+/// How long a takeover is awaited. The status advises the same time.
+pub const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
+/// How often the progress of a wait is printed.
+pub const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often one step is taken, with others in between.
 pub const REPEATS_MAX: usize = 2;
 
@@ -34,6 +37,8 @@ pub enum Obstacle {
     Silent,
     /// A link is paused, and no remedy needs it.
     Paused,
+    /// A home seems lost, and no standby has taken over yet.
+    NoTakeover,
 }
 
 impl Obstacle {
@@ -45,6 +50,7 @@ impl Obstacle {
             Obstacle::Down => (exit::FAILED, "a process or the network must come back first"),
             Obstacle::Silent => (exit::CANNOT_CONNECT, "a PD does not answer"),
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
+            Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
     }
@@ -56,20 +62,22 @@ impl Advice {
     pub fn of(statuses: &[Status], silent: &[String]) -> (Advice, String) {
         let regions = Regions::of(statuses);
         if let Some(crisis) = regions.crises().into_iter().next() {
-            if let Some(Action::Failback(name) | Action::Rejoin(name)) = &crisis.remedy.action
-                && let Some(names) = merged_after_fence(statuses, &regions, name)
-            {
-                let why = format!(
-                    "without a home, some writes to `{names}` may not survive the rejoin of a \
-                     fenced cluster (see \"After a fence\" in the manual). {}",
-                    crisis.text
-                );
-                return (Advice::Stop(Obstacle::Choice), why);
-            }
-            return (Advice::of_remedy(&crisis.remedy), crisis.text);
+            let advice = match Advice::of_remedy(&crisis.remedy) {
+                Advice::Stop(Obstacle::Down) if advises_waiting(statuses, &regions) => {
+                    Advice::Stop(Obstacle::NoTakeover)
+                }
+                advice => advice,
+            };
+            return (advice, crisis.text);
         }
         if !silent.is_empty() {
-            return (Advice::Stop(Obstacle::Silent), silent.join("; "));
+            let why = silent.join("; ");
+            return match advises_waiting(statuses, &regions) {
+                true => {
+                    (Advice::Stop(Obstacle::NoTakeover), format!("a takeover may follow: {why}"))
+                }
+                false => (Advice::Stop(Obstacle::Silent), why),
+            };
         }
         let found = statuses.iter().filter_map(Advice::of_cluster);
         let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
@@ -107,29 +115,23 @@ impl Advice {
     }
 }
 
-/// The namespaces in which a rejoin of `cluster` can lose writes that no file saves: those without a
-/// home, if tombstones are collected behind a fence.
-fn merged_after_fence(statuses: &[Status], regions: &Regions<'_>, cluster: &str) -> Option<String> {
-    let mut names = Vec::new();
-    for at in statuses {
-        for info in at.map.namespaces.iter().filter(|info| info.spec.synced) {
-            let is_exposed = at.map.peers.iter().any(|peer| match peer.standing {
-                Standing::Live => false,
-                Standing::Fenced if peer.name == cluster => {
-                    !at.facts.spared.iter().any(|it| it.includes(peer.id, info.id))
-                }
-                // A rejoin adopts the fence of a third cluster, and spares nothing.
-                Standing::Fenced => true,
-                // Of two rejoins that overlap, one may make a fence.
-                Standing::Returning => at.map.name == cluster,
-            });
-            let name = info.spec.name.as_str();
-            if is_exposed && regions.home(name).is_none() && !names.contains(&name) {
-                names.push(name);
-            }
-        }
+/// Whether the status advises waiting. While a cluster is down, it does so only for a takeover.
+fn advises_waiting(statuses: &[Status], regions: &Regions<'_>) -> bool {
+    let peers = statuses.iter().flat_map(|status| &status.map.peers);
+    let silent = peers.filter(|peer| statuses.iter().all(|it| it.map.cluster != peer.id));
+    regions.summary(&Vec::from_iter(silent.map(|peer| peer.name.clone()))).step == NextStep::Wait
+}
+
+/// How far a cluster has come with an automatic return, and with the full syncs that it sends.
+fn work_in_progress(at: &Status) -> Vec<String> {
+    let notices = at.health.iter().flat_map(|health| &health.notices);
+    let stages = notices.filter(|notice| notice.starts_with(REJOINING_NOTICE_PREFIX));
+    let mut parts = Vec::from_iter(stages.map(|stage| format!("`{}` is {stage}", at.map.name)));
+    let syncs = at.links.iter().filter(|link| link.state == LinkState::Merging).count();
+    if syncs > 0 {
+        parts.push(format!("running full syncs from `{}`: {syncs}", at.map.name));
     }
-    (!names.is_empty()).then(|| join_names(names))
+    parts
 }
 
 /// A home that is still opening, or a standby that is still being filled. Neither is a problem yet.
@@ -148,6 +150,8 @@ fn unready_copy(at: &Status, regions: &Regions<'_>) -> Option<String> {
 pub struct Course {
     /// The last advice, and since when it has been the same.
     steady: Option<(Advice, Instant)>,
+    /// When the wait under that advice was last printed.
+    printed: Option<Instant>,
     taken: Vec<Step>,
 }
 
@@ -156,12 +160,46 @@ impl Course {
     pub fn is_due(&mut self, advice: &Advice, now: Instant) -> bool {
         let since = match &self.steady {
             Some((last, since)) if last == advice => *since,
-            _ => now,
+            _ => {
+                self.printed = None;
+                now
+            }
         };
         self.steady = Some((advice.clone(), since));
-        let is_step = matches!(advice, Advice::Take(step) if !self.is_futile(step));
-        let needed = if is_step { STEP_AFTER } else { GIVE_UP_AFTER };
-        now.duration_since(since) >= needed
+        self.delay(advice).is_some_and(|delay| now.duration_since(since) >= delay)
+    }
+
+    /// How long an advice must last. `None` if only `--timeout` ends the wait.
+    fn delay(&self, advice: &Advice) -> Option<Duration> {
+        match advice {
+            Advice::Healthy | Advice::Wait => None,
+            Advice::Take(step) if !self.is_futile(step) => Some(STEP_AFTER),
+            Advice::Stop(Obstacle::NoTakeover) => Some(TAKEOVER_WAIT),
+            Advice::Take(_) | Advice::Stop(_) => Some(GIVE_UP_AFTER),
+        }
+    }
+
+    /// A line about the current wait, when it begins and then after each [`PRINT_INTERVAL`].
+    pub fn progress(
+        &mut self,
+        statuses: &[Status],
+        why: &str,
+        now: Instant,
+        deadline: Instant,
+    ) -> Option<String> {
+        let (advice, since) = self.steady.clone()?;
+        if self.printed.is_some_and(|at| now < at + PRINT_INTERVAL) {
+            return None;
+        }
+        self.printed = Some(now);
+        let end = self.delay(&advice).map_or(deadline, |delay| deadline.min(since + delay));
+        let [waited, limit] = [now, end].map(|it| it.duration_since(since).as_secs());
+        let mut parts = vec![match advice {
+            Advice::Take(step) => format!("checking that the status still advises {step}"),
+            _ => why.trim_end_matches('.').to_owned(),
+        }];
+        parts.extend(statuses.iter().flat_map(work_in_progress));
+        Some(format!("waiting ({waited} s of at most {limit} s): {}", parts.join("; ")))
     }
 
     /// Whether a step has changed nothing, or the remedies go in a circle.

@@ -1,11 +1,14 @@
-use super::plan::{Advice, Course, GIVE_UP_AFTER, Obstacle, REPEATS_MAX, STEP_AFTER};
+use super::fence::exposed;
+use super::plan::{
+    Advice, Course, GIVE_UP_AFTER, Obstacle, PRINT_INTERVAL, REPEATS_MAX, STEP_AFTER, TAKEOVER_WAIT,
+};
 use super::step::Step;
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, ClusterStatus, Home, LinkState, LinkStatus, MemberHealth,
     NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Spared, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
-use flotilla_topology::regions::{Action, Remedy};
+use flotilla_topology::regions::{Action, Regions, Remedy};
 use std::time::Instant;
 
 fn advice(change: impl FnOnce(&mut Remedy)) -> Advice {
@@ -48,15 +51,51 @@ fn as_home(mut east: Status) -> Status {
 }
 
 #[test]
-fn a_rejoin_after_a_fence_is_a_choice_unless_each_namespace_has_a_home_or_is_spared() {
-    let (found, why) = Advice::of(&[east_with(Standing::Fenced)], &[]);
-    assert_eq!(found, Advice::Stop(Obstacle::Choice));
-    assert!(why.contains("some writes to `jobs`") && why.contains("link rejoin west"), "{why}");
+fn a_fence_exposes_the_returning_copy_unless_it_has_a_home_or_is_spared() {
+    let fencing = [east_with(Standing::Fenced)];
+    assert_eq!(exposed(&fencing, "west", "west"), ["jobs"]);
+    assert!(exposed(&fencing, "west", "east").is_empty());
+    assert_eq!(exposed(&fencing, "north", "east"), ["jobs"], "north adopts the fence");
     let mut sparing = east_with(Standing::Fenced);
     sparing.facts.spared.push(Spared::new(ClusterId(2), [NamespaceId(1)].into()));
     for east in [sparing, as_home(east_with(Standing::Fenced))] {
-        assert_eq!(Advice::of(&[east], &[]).0, Advice::Stop(Obstacle::Down));
+        assert!(exposed(&[east], "west", "west").is_empty());
     }
+}
+
+#[test]
+fn the_reason_to_stop_names_the_step_and_not_this_command() {
+    let (found, why) = Advice::of(&[east_with(Standing::Fenced)], &[]);
+    assert_eq!(found, Advice::Stop(Obstacle::Down));
+    assert!(why.contains("link rejoin west") && !why.contains("flotilla recover"), "{why}");
+}
+
+#[test]
+fn a_takeover_is_awaited_for_as_long_as_the_status_advises() {
+    let (mut statuses, silent) = ([as_home(east_with(Standing::Live))], ["west".to_owned()]);
+    statuses[0].map.homes[0].home.cluster = ClusterId(2);
+    assert_eq!(Advice::of(&statuses, &silent).0, Advice::Stop(Obstacle::Silent));
+    statuses[0].facts.protected.push("jobs".into());
+    assert_eq!(Advice::of(&statuses, &silent).0, Advice::Stop(Obstacle::NoTakeover));
+    let next = Regions::of(&statuses).summary(&silent).next.text;
+    assert!(next.contains(&format!("within {} s", TAKEOVER_WAIT.as_secs())), "{next}");
+}
+
+#[test]
+fn a_wait_is_shown_at_once_and_then_at_intervals() {
+    let (mut course, start) = (Course::default(), Instant::now());
+    let mut statuses = [east_with(Standing::Live)];
+    statuses[0].links.push(LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Merging));
+    let mut line = |advice: Advice, now: Instant| {
+        assert!(!course.is_due(&advice, now));
+        course.progress(&statuses, "Wait.", now, start + TAKEOVER_WAIT * 2)
+    };
+    let first = line(Advice::Wait, start).unwrap();
+    assert_eq!(first, "waiting (0 s of at most 60 s): Wait; running full syncs from `east`: 1");
+    assert_eq!(line(Advice::Wait, start + PRINT_INTERVAL / 2), None);
+    let later = start + PRINT_INTERVAL;
+    assert!(line(Advice::Wait, later).unwrap().contains("(5 s of at most 60 s)"));
+    assert!(line(Advice::Stop(Obstacle::Down), later).unwrap().contains("(0 s of at most 10 s)"));
 }
 
 #[test]
@@ -131,7 +170,11 @@ fn regions_without_a_crisis_are_not_always_healthy() {
 #[test]
 fn advice_counts_only_once_it_has_lasted() {
     let step = Advice::Take(Step::Rejoin("west".into()));
-    for (advice, time) in [(step, STEP_AFTER), (Advice::Stop(Obstacle::Down), GIVE_UP_AFTER)] {
+    for (advice, time) in [
+        (step, STEP_AFTER),
+        (Advice::Stop(Obstacle::Down), GIVE_UP_AFTER),
+        (Advice::Stop(Obstacle::NoTakeover), TAKEOVER_WAIT),
+    ] {
         let (mut course, start) = (Course::default(), Instant::now());
         assert!(!course.is_due(&advice, start));
         assert!(!course.is_due(&advice, start + time / 2));

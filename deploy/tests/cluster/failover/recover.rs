@@ -1,6 +1,6 @@
 //! `flotilla recover`.
 
-use crate::harness::{Demo, flotilla, light, output_text};
+use crate::harness::{Demo, flotilla, light, output_text, select};
 use serde_json::Value as Json;
 
 fn two_regions() -> Demo {
@@ -94,5 +94,25 @@ fn recover_refills_a_wiped_standby_and_needs_every_cluster_listed() {
     let output = flotilla(&["recover", "--yes", "--state", partial.to_str().unwrap()]);
     let text = output_text(&output);
     assert!(output.status.code() == Some(2) && text.contains("add cluster `west`"), "{text}");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn recover_rejoins_a_fenced_cluster_unless_it_has_keys_without_a_home() {
+    let _machine = light();
+    let demo = Demo::start_colocated(&["--nodes", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    demo.wait_healthy();
+    demo.does(&["link", "fence", "west", "--cluster", "east", "--force"]);
+    demo.status_says("Run `flotilla link rejoin west");
+    select(demo.redis("east", 0), "2").becomes(&["SET", "kept", "v"], "OK");
+    let mut west = select(demo.redis("west", 0), "1");
+    west.becomes(&["SET", "exposed", "v"], "OK");
+    demo.refuses(&["recover", "--yes"], "may not survive the rejoin");
+    assert_eq!(west.call(&["DEL", "exposed"]), "1");
+    assert_eq!(recover(&demo, "--yes")["changed"], true);
+    select(demo.redis("west", 0), "2").becomes(&["GET", "kept"], "v");
+    demo.verify_equal();
     demo.stop();
 }

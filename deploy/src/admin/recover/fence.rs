@@ -1,0 +1,67 @@
+//! Finds the namespaces in which a rejoin after a fence can lose writes that no file saves.
+//!
+//! Such a write changes a key in the fenced cluster, in a namespace without a home, while the other
+//! clusters delete that key and collect its tombstone. A copy without keys has no write to lose.
+
+use crate::admin::backup::access::{connect, exit};
+use anyhow::Context;
+use flotilla_backup::restore;
+use flotilla_procedures::clusters::Clusters;
+use flotilla_topology::api::{Standing, Status};
+use flotilla_topology::regions::Regions;
+use std::time::Duration;
+
+/// How long the groups of one namespace may take to say whether they have keys.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// The namespaces in which the rejoin of `returning` can lose a write.
+pub async fn at_risk<'a>(
+    clusters: &Clusters,
+    statuses: &'a [Status],
+    returning: &str,
+) -> anyhow::Result<Vec<&'a str>> {
+    let mut names = Vec::new();
+    for holder in statuses {
+        let exposed = exposed(statuses, returning, &holder.map.name);
+        if exposed.is_empty() {
+            continue;
+        }
+        let cluster = connect(&clusters.pds(holder.map.cluster)?).await?;
+        for name in exposed {
+            let Some(info) = holder.synced(name) else { continue };
+            let failed = || format!("cannot read `{name}` in `{}`", holder.map.name);
+            let answer = tokio::time::timeout(ANSWER_MAX, restore::contents(&cluster, info)).await;
+            let contents = answer.with_context(failed)?.map_err(exit).with_context(failed)?;
+            if contents.has_keys && !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    Ok(names)
+}
+
+/// The namespaces that the rejoin of `returning` puts at risk if `holder` has keys in them.
+pub fn exposed<'a>(statuses: &'a [Status], returning: &str, holder: &str) -> Vec<&'a str> {
+    let (regions, mut names) = (Regions::of(statuses), Vec::new());
+    for at in statuses {
+        for info in at.map.namespaces.iter().filter(|info| info.spec.synced) {
+            let is_exposed = at.map.peers.iter().any(|peer| match peer.standing {
+                Standing::Live => false,
+                Standing::Fenced if peer.name == returning => {
+                    holder == returning
+                        && !at.facts.spared.iter().any(|it| it.includes(peer.id, info.id))
+                }
+                // A rejoin adopts the fence of a third cluster, and spares nothing. That cluster
+                // may be down, so keys in any copy count.
+                Standing::Fenced => true,
+                // Of two rejoins that overlap, one may make a fence.
+                Standing::Returning => at.map.name == returning,
+            });
+            let name = info.spec.name.as_str();
+            if is_exposed && regions.home(name).is_none() && !names.contains(&name) {
+                names.push(name);
+            }
+        }
+    }
+    names
+}
