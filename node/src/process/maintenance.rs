@@ -283,9 +283,8 @@ fn purge_upto(
             let label = group.context.group.to_string();
             metrics::gauge!("flotilla_backlog_bytes", "group" => label).set(behind);
             lacked = lacked.min(floor);
-            // A full sync looks for changed keys from somewhat before the peer's position.
             if !pressure.old && !pressure.shrink {
-                spared = spared.min(floor.saturating_sub(KEPT_ENTRIES / 2));
+                spared = spared.min(takeover_log::with_margin(floor));
             }
         }
         Ok(None) => {}

@@ -1,33 +1,59 @@
 //! The part of a log that a takeover or a return needs in order to compare only the changed keys.
 //! Without it they compare all rows, so it is kept only within the backlog budget.
 
-use crate::process::backlog::Backlog;
+use crate::process::backlog::{Backlog, KEPT_ENTRIES};
 use crate::process::groups::GroupKeeper;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_topology::api::{BacklogBudget, ClusterMap};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
+use std::io;
 use std::time::Instant;
 
 /// A healthy standby's watermark is at most this old, and the usual tail of the log covers that.
 const USUAL_LAG_SECONDS: u64 = 3;
+/// A full sync looks for changed keys from somewhat before a peer's acknowledged position.
+const MARGIN_ENTRIES: u64 = KEPT_ENTRIES / 2;
 
-/// The index after which the entries are wanted, if any are.
+/// The index after which the entries are wanted for a peer at this position.
+pub(super) fn with_margin(acknowledged: u64) -> u64 {
+    acknowledged.saturating_sub(MARGIN_ENTRIES)
+}
+
+/// The index after which the entries are wanted, if any are. After a read error, all are.
 pub(super) fn wanted_after(keeper: &GroupKeeper, group: &Group, backlog: &Backlog) -> Option<u64> {
-    let map = keeper.routes.map().filter(|_| group.synced().is_on())?;
+    read_wanted_after(keeper, group, backlog).unwrap_or_else(|error| {
+        tracing::error!(
+            group = %group.context.group, %error,
+            "cannot read the peers' positions: keeping the log up to the backlog budget"
+        );
+        Some(0)
+    })
+}
+
+fn read_wanted_after(
+    keeper: &GroupKeeper,
+    group: &Group,
+    backlog: &Backlog,
+) -> io::Result<Option<u64>> {
+    let Some(map) = keeper.routes.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
     let (applied, purged) = (group.applied(), group.raft.purged().index);
     let awaited = map.peers.iter().filter(|peer| keeper.fence_scope.lock().awaits(&map, peer));
     // Once the log has lost a part of the peer's absence, the rest is of no use.
-    if group.acknowledged(awaited).ok()?.iter().any(|(_, index)| *index > purged) {
-        return Some(purged);
+    if group.acknowledged(awaited)?.iter().any(|(_, index)| *index > purged) {
+        return Ok(Some(purged));
     }
-    let home = map.home_of(map.group(group.context.group)?.namespace)?.home.cluster;
-    let cursors = cursor::read_all(&group.rows()).ok()?;
-    let received_ms = least_received_ms(&map, home, &cursors, group.context.slots)?;
+    let assignment = map.group(group.context.group).and_then(|it| map.home_of(it.namespace));
+    let Some(home) = assignment.map(|it| it.home.cluster) else { return Ok(None) };
+    let cursors = cursor::read_all(&group.rows())?;
+    let Some(received_ms) = least_received_ms(&map, home, &cursors, group.context.slots) else {
+        return Ok(None);
+    };
     let lag_seconds = applied.clock.ms().saturating_sub(received_ms) / 1000;
     let age = BacklogBudget { bytes: u64::MAX, age_seconds: lag_seconds + USUAL_LAG_SECONDS };
-    (lag_seconds >= USUAL_LAG_SECONDS).then(|| backlog.beyond(Instant::now(), applied.bytes, age))
+    Ok((lag_seconds >= USUAL_LAG_SECONDS)
+        .then(|| backlog.beyond(Instant::now(), applied.bytes, age)))
 }
 
 /// The time up to which all other standbys have reported the home's writes as received.

@@ -41,6 +41,21 @@ fn bring_east_back(demo: &Demo) {
     demo.wait_healthy();
 }
 
+/// Purges the entries that a region has applied so far. Writes make its peer acknowledge them.
+fn purge_log(demo: &Demo, region: &str, home: &mut Redis) {
+    let index_after = |verb: &str| {
+        let output = demo.does(&["namespace", verb, "default", "--cluster", region, "--json"]);
+        let report: serde_json::Value = serde_json::from_str(&output).unwrap();
+        report["replicas"][0]["after"].as_u64().unwrap()
+    };
+    let applied = index_after("snapshot");
+    eventually("the log is purged", || {
+        home.try_call(&["INCR", "round"])?;
+        let purged = index_after("purge-log");
+        (purged >= applied).then_some(()).ok_or_else(|| format!("{purged} of {applied}"))
+    });
+}
+
 #[test]
 fn only_an_operators_merge_reads_unchanged_keys() {
     const KEYS: usize = 5_000;
@@ -74,6 +89,38 @@ fn only_an_operators_merge_reads_unchanged_keys() {
     assert!(demo.log("east-pd").contains("saved 3 records"), "{}", demo.log("east-pd"));
     demo.verify_equal();
     demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_log_is_kept_for_a_return_and_all_rows_are_compared_after_a_purge() {
+    const KEYS: usize = 5_000;
+    /// Without the retention for a return, the log would be purged at 20,000 entries.
+    const ENTRIES: usize = 30_000;
+    let _machine = busy();
+    for is_purged in [false, true] {
+        let demo = regions_with(KEYS);
+        demo.ctl(&["kill", "east"]);
+        let mut home = new_home(&demo);
+        assert_eq!(run(&mut home, "DEL k:3"), "1");
+        if is_purged {
+            for region in ["west", "north"] {
+                demo.redis(region, 0).becomes(&["EXISTS", "k:3"], "0");
+                purge_log(&demo, region, &mut home);
+            }
+        } else {
+            for round in 0..ENTRIES {
+                home.becomes(&["SET", "round", &round.to_string()], "OK");
+            }
+        }
+        let before = scanned(&demo, &REGIONS[1..]);
+        bring_east_back(&demo);
+        let rows = scanned(&demo, &REGIONS) - before;
+        assert_eq!(rows >= KEYS, is_purged, "{rows} rows were read");
+        assert_eq!(demo.redis("east", 0).call(&["EXISTS", "k:3"]), "0");
+        demo.verify_equal();
+        demo.stop();
+    }
 }
 
 /// The rows that a takeover and the return read under 1,000 writes a second.
@@ -142,9 +189,11 @@ fn a_strict_home_compares_only_changes_after_a_short_cut() {
     std::thread::sleep(Duration::from_secs(5));
     demo.ctl(&["heal"]);
     clients.iter_mut().for_each(|west| west.becomes(&["SET", "k", "after"], "OK"));
-    println!("no writes for {:?}; the aim is {TARGET:?}", cut.elapsed());
+    let outage = cut.elapsed();
+    println!("no writes for {outage:?}");
     demo.wait_healthy();
     assert_eq!(logs().matches("comparing all rows").count(), whole_syncs, "{}", logs());
     demo.verify_equal();
+    assert!(outage < TARGET, "no writes for {outage:?}\n{}{}", demo.log("east-pd"), logs());
     demo.stop();
 }
