@@ -122,6 +122,9 @@ impl Basis {
         for third in thirds {
             for source in self.current_sources(third, slots)? {
                 let theirs = other.watermark(source.origin, source.group)?;
+                if self.is_ahead_in_superseded(other, source, slots) {
+                    return None;
+                }
                 // Full syncs bring writes above the watermark, so equal watermarks mean equal
                 // writes only after a reconciliation.
                 if counting.contains(&third) || theirs < source.closed.hlc {
@@ -130,6 +133,21 @@ impl Basis {
             }
         }
         Some(since)
+    }
+
+    /// Whether this copy has more than `other` of a group that `current` has replaced, because its
+    /// cluster created the namespace again. No link delivers those writes any more.
+    fn is_ahead_in_superseded(
+        &self,
+        other: &Basis,
+        current: &SourceWatermark,
+        slots: SlotRange,
+    ) -> bool {
+        self.heard
+            .iter()
+            .filter(|it| it.origin == current.origin && it.group < current.group)
+            .filter(|it| it.slots.intersects(&current.slots) && it.slots.intersects(&slots))
+            .any(|it| other.watermark(it.origin, it.group) < Some(it.closed.hlc))
     }
 
     /// Whether another copy's watermark of this group is from a history that the group has lost.

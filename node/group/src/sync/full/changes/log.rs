@@ -32,7 +32,8 @@ pub struct Entries<'a> {
 pub fn read_page(log: &Entries<'_>, query: &Query) -> io::Result<Option<Page>> {
     let end = query.upto.saturating_add(1);
     let after = match query.after {
-        None => last_before(log, end, query.since)?,
+        // A log that begins with the group's first entry reaches back to any time.
+        None => last_before(log, end, query.since)?.or((log.first == 1).then_some(0)),
         known => known,
     };
     let Some(after) = after else { return Ok(None) };

@@ -72,6 +72,19 @@ fn undone_writes_are_compared_and_a_lost_history_compares_all() {
     assert_eq!([since(&holder, &restored), since(&restored, &holder)], [None, None]);
 }
 
+#[test]
+fn missing_writes_of_a_superseded_group_make_all_rows_compared() {
+    let mut holder = basis(1, &[(2, 1, 90), (3, 1, 80), (3, 1, 30)]);
+    let mut other = basis(2, &[(1, 1, 90), (3, 1, 80), (3, 1, 30)]);
+    holder.heard[1].group = GroupId(2);
+    other.heard[1].group = GroupId(2);
+    assert_eq!(since(&holder, &other), Some(80));
+    other.heard[2].closed.hlc = Hlc(20);
+    assert_eq!([since(&holder, &other), since(&other, &holder)], [None, Some(80)]);
+    other.heard.pop();
+    assert_eq!(since(&holder, &other), None);
+}
+
 /// An entry in term 2 that was evaluated in `term`.
 fn record(index: u64, term: u64, clock: u64, op: RowOp) -> Record {
     let header = Header {
@@ -118,6 +131,15 @@ fn the_log_is_read_from_the_last_entry_before_the_time() {
     assert_eq!(changed(&log[..2], 21, u64::MAX).unwrap(), "");
     assert_eq!(changed(&log, 10, u64::MAX), None, "the log is too short");
     assert_eq!(changed(&log, 20, 10), None, "the log is too long");
+}
+
+#[test]
+fn a_log_that_was_never_purged_is_never_too_short() {
+    let log = [record(1, 2, 10, delete("a")), record(2, 2, 20, delete("b"))];
+    for since in [0, 10] {
+        assert_eq!(changed(&log, since, u64::MAX).unwrap(), "ab");
+        assert_eq!(changed(&log[1..], since, u64::MAX), None);
+    }
 }
 
 #[test]
