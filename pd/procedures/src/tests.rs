@@ -1,3 +1,5 @@
+mod forced_rejoin;
+
 use super::failover::Consent;
 use super::*;
 use crate::clusters::Snapshot;

@@ -78,9 +78,20 @@ impl Rejoin<'_> {
         let mut snapshot = Ok(self.complete(first)?);
         let (began, mut printed) = (Instant::now(), Instant::now());
         let (mut stage, mut live_polls, mut obstacle_polls) = (Stage::Start, 0, 0);
-        let mut must_compare_all = self.force;
+        // Set from each forced raise until every PD has stored the request to compare all rows.
+        let mut must_compare_all = false;
         loop {
             let step = match &snapshot {
+                Ok(all) if must_compare_all => match self.compare_all_rows(all).await {
+                    Ok(()) => {
+                        must_compare_all = false;
+                        Step::Wait("all rows are being compared".to_owned())
+                    }
+                    Err(error) => Step::Wait(format!(
+                        "cannot request the comparison of all rows: {}",
+                        exit::in_a_line(&error)
+                    )),
+                },
                 Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
                 Err(error) => Step::Wait(exit::in_a_line(error)),
             };
@@ -117,6 +128,11 @@ impl Rejoin<'_> {
                         return Ok(());
                     }
                     stage = Stage::Raised;
+                    if self.force {
+                        // No pause: the full syncs of the new incarnation are about to start.
+                        must_compare_all = true;
+                        continue;
+                    }
                 }
                 Step::Done(lines) if live_polls >= LIVE_POLLS => {
                     lines.into_iter().for_each(|line| report.say(line));
@@ -129,7 +145,8 @@ impl Rejoin<'_> {
                     return Ok(());
                 }
                 Step::Wait(why) if is_late => {
-                    let line = format!("{why}; {}", how_to_resume(stage, self.force));
+                    let advice = how_to_resume(stage, self.force && !must_compare_all);
+                    let line = format!("{why}; {advice}");
                     return Err(Exit::error(exit::TIMED_OUT, line));
                 }
                 Step::Wait(why) if printed.elapsed() >= PRINT_INTERVAL => {
@@ -137,9 +154,6 @@ impl Rejoin<'_> {
                     report.print(&format!("waiting: {why}"));
                 }
                 Step::Refuse(_) | Step::Done(_) | Step::Wait(_) => {}
-            }
-            if let (Ok(all), Stage::Raised, true) = (&snapshot, stage, must_compare_all) {
-                must_compare_all = self.compare_all_rows(all).await.is_err();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             snapshot = self.read().await;
