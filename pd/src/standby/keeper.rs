@@ -21,7 +21,7 @@ use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::rejoin::Rejoin;
 use flotilla_procedures::report::Report;
 use flotilla_procedures::standby::{Decision, is_overtaken, missing_namespaces};
-use flotilla_topology::api::{LinkOp, PdRequest};
+use flotilla_topology::api::{LinkOp, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::REJOINING_NOTICE_PREFIX;
 use futures::future::join_all;
@@ -33,6 +33,10 @@ use tokio_util::sync::CancellationToken;
 
 /// How often the links are checked, and the notices repeated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the links are checked after one has broken, if a strict home may wait for the return.
+const QUICK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The quick polls of one outage. After them, another second hardly matters.
+const QUICK_POLLS_MAX: u32 = 200;
 /// The longest pause between two attempts. Each may read all data of the home namespaces.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// After this many failed attempts the status asks for an operator. The attempts go on.
@@ -82,11 +86,16 @@ struct Keeper {
 impl Keeper {
     async fn rejoin_whenever_expected(&self) -> Infallible {
         let (mut pause, mut failures) = (Backoff::new(POLL_INTERVAL, RETRY_PAUSE_MAX), 0);
+        let mut urgent_polls = 0_u32;
         loop {
-            sleep(POLL_INTERVAL).await;
-            let decision = match self.is_expected().await {
-                true => self.decide().await,
-                false => Decision::NotExpected,
+            let is_quick = (1..=QUICK_POLLS_MAX).contains(&urgent_polls) && failures == 0;
+            sleep(if is_quick { QUICK_POLL_INTERVAL } else { POLL_INTERVAL }).await;
+            let own = self.own_status().await;
+            let is_urgent = own.as_ref().is_some_and(may_block_writes);
+            urgent_polls = if is_urgent { urgent_polls.saturating_add(1) } else { 0 };
+            let decision = match &own {
+                Some(own) if self.is_expected(own).await => self.decide().await,
+                _ => Decision::NotExpected,
             };
             if failures < QUIET_FAILURES_MAX && !matches!(decision, Decision::NeedsOperator(_)) {
                 self.set_obstacle(String::new());
@@ -118,20 +127,22 @@ impl Keeper {
         }
     }
 
-    /// Whether a peer lets this cluster rejoin. Only peers whose link does not work are asked.
-    async fn is_expected(&self) -> bool {
-        if self.pd.map().is_none_or(|map| map.peers.is_empty()) {
-            return false;
+    /// `None` unless this PD leads a cluster that has peers.
+    async fn own_status(&self) -> Option<Status> {
+        if self.pd.map()?.peers.is_empty() {
+            return None;
         }
-        let Ok(own) = self.clusters.status(self.cluster).await else { return false };
+        self.clusters.status(self.cluster).await.ok()
+    }
+
+    /// Whether a peer lets this cluster rejoin. Only peers whose link does not work are asked.
+    async fn is_expected(&self, own: &Status) -> bool {
         for peer in own.facts.expected_returns.iter().filter(|id| own.has_fenced(**id)) {
             if let Err(error) = self.lift_fence_if_overtaken(*peer).await {
                 tracing::warn!(%peer, %error, "cannot lift a fence");
             }
         }
-        let is_broken = |id| own.links.iter().any(|it| it.peer == id && !it.state.is_served());
-        let peers = own.map.peers.iter().filter(|peer| peer.counts() && is_broken(peer.id));
-        join_all(peers.map(|peer| self.pd.is_expected_at(peer.id))).await.contains(&true)
+        join_all(unserved_peers(own).map(|peer| self.pd.is_expected_at(peer))).await.contains(&true)
     }
 
     async fn lift_fence_if_overtaken(&self, peer: ClusterId) -> anyhow::Result<()> {
@@ -253,6 +264,17 @@ impl Keeper {
             sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// The peers that this cluster has not fenced, and to which a link does not work.
+fn unserved_peers(own: &Status) -> impl Iterator<Item = ClusterId> {
+    let counted = own.map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id);
+    counted.filter(move |id| own.links.iter().any(|it| it.peer == *id && !it.state.is_served()))
+}
+
+/// Whether a strict home elsewhere may be refusing writes until this cluster has returned.
+fn may_block_writes(own: &Status) -> bool {
+    own.facts.failover.values().any(|policy| policy.strict) && unserved_peers(own).next().is_some()
 }
 
 fn obstacle_notice(why: &str) -> String {

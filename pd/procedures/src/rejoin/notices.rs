@@ -8,12 +8,15 @@ use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, HomeState, HomeStatus, Status};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::policy::FormatLevel;
+use futures::future::try_join_all;
 use std::time::{Duration, Instant};
 
 /// How long one node may take to commit a notice.
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 /// How long a group may take to find a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(15);
+/// The groups of one namespace that are notified together.
+const GROUPS_AT_ONCE: usize = 4;
 
 /// Keeps the homes that every peer's fence has spared open in the cluster's next incarnation.
 pub(super) async fn keep_homes_open(
@@ -49,8 +52,10 @@ pub(crate) async fn notify_all(
     notice: &Notice,
 ) -> anyhow::Result<()> {
     let groups = own.groups_of(namespace);
-    for group in own.map.groups.iter().filter(|group| groups.contains(&group.id)) {
-        notify(nodes, &own.map, group, notice.clone()).await?;
+    let infos = Vec::from_iter(own.map.groups.iter().filter(|group| groups.contains(&group.id)));
+    for some in infos.chunks(GROUPS_AT_ONCE) {
+        try_join_all(some.iter().map(|group| notify(nodes, &own.map, group, notice.clone())))
+            .await?;
     }
     Ok(())
 }

@@ -16,7 +16,11 @@ use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::{Answer::Warn, Defect};
+use futures::future::try_join_all;
 use std::path::Path;
+
+/// The namespaces that are closed, or ordered to rewind, together. Their commits share fsyncs.
+const NAMESPACES_AT_ONCE: usize = 16;
 
 /// A namespace whose copy in the rejoining cluster must be rewound.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,10 +138,10 @@ pub async fn prepare(
     let mut homes = Vec::new();
     for stale in due {
         let home = outranking(clusters, own, stale).await?;
-        let assignment = Notice::Assignment(Statement { home, name: regions.name(home.cluster) });
-        notify_all(&nodes, own, &stale.namespace, &assignment).await?;
-        notify_all(&nodes, own, &stale.namespace, &Notice::CutOff).await?;
-        homes.push(home);
+        homes.push((stale, Statement { home, name: regions.name(home.cluster) }));
+    }
+    for some in homes.chunks(NAMESPACES_AT_ONCE) {
+        try_join_all(some.iter().map(|(stale, to)| close(&nodes, own, stale, to))).await?;
     }
     let saved = save(rejoin, snapshot, due, &path, report).await?;
     let noun = if saved.records == 1 { "record" } else { "records" };
@@ -149,12 +153,30 @@ pub async fn prepare(
     if clusters.status(cluster).await?.map.incarnation != own.map.incarnation {
         bail!("refused: another command has begun the rejoin of `{name}` meanwhile");
     }
-    for (Stale { namespace: name, cut_off_ms, .. }, home) in due.iter().cloned().zip(homes) {
-        let assignment = PdRequest::SetHome { name: name.clone(), home, failed_over_from: None };
-        clusters.call(cluster, assignment).await?;
-        clusters.call(cluster, PdRequest::DiscardCutOff { name, cut_off_ms }).await?;
+    for some in homes.chunks(NAMESPACES_AT_ONCE) {
+        try_join_all(some.iter().map(|(stale, to)| order(rejoin, stale, to.home))).await?;
     }
     Ok(())
+}
+
+/// Stops the writes of a namespace in the rejoining cluster.
+async fn close(
+    nodes: &NodeClients,
+    own: &Status,
+    stale: &Stale,
+    to: &Statement,
+) -> anyhow::Result<()> {
+    notify_all(nodes, own, &stale.namespace, &Notice::Assignment(to.clone())).await?;
+    notify_all(nodes, own, &stale.namespace, &Notice::CutOff).await
+}
+
+/// Has the rejoining cluster's PD store the order to rewind a namespace.
+async fn order(rejoin: &Rejoin<'_>, stale: &Stale, home: Home) -> anyhow::Result<()> {
+    let Rejoin { clusters, cluster, .. } = *rejoin;
+    let (name, cut_off_ms) = (stale.namespace.clone(), stale.cut_off_ms);
+    let assignment = PdRequest::SetHome { name: name.clone(), home, failed_over_from: None };
+    clusters.call(cluster, assignment).await?;
+    clusters.call(cluster, PdRequest::DiscardCutOff { name, cut_off_ms }).await
 }
 
 async fn save(
