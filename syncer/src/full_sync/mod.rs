@@ -24,6 +24,8 @@
 //!   have already delivered.
 //! * A group for which no replica can take a snapshot yet lets other groups go first. A full sync
 //!   for an operator or a fence keeps shipping the log while it is queued.
+//! * A full sync to a returning peer skips the queue if only a few keys have changed, because a
+//!   strict home accepts no writes until the last group is done.
 //! * Renewing an assignment would abort the group's full syncs, so a peer that needs the log read
 //!   again waits up to 30 s for them.
 
@@ -62,6 +64,8 @@ pub struct FullSyncError {
     pub reason: String,
     /// Set if the full sync was not started because the histories have diverged.
     pub diverged: Option<Diverged>,
+    /// The next attempt must not skip the queue.
+    pub must_queue: bool,
 }
 
 impl From<Blocked> for FullSyncError {
@@ -72,19 +76,28 @@ impl From<Blocked> for FullSyncError {
                 FullSyncError { diverged: Some(diverged), ..FullSyncError::remote(reason) }
             }
             Blocked::Refused(reason) => FullSyncError::remote(reason),
-            Blocked::Failed(reason) => {
-                FullSyncError { state: LinkState::Stalled, reason, diverged: None }
-            }
+            Blocked::Failed(reason) => FullSyncError {
+                state: LinkState::Stalled,
+                reason,
+                diverged: None,
+                must_queue: false,
+            },
         }
     }
 }
 
 impl FullSyncError {
+    /// The full sync has skipped the queue, and is not small enough for that.
+    pub fn too_large() -> FullSyncError {
+        let reason = "too many changes to skip the queue of full syncs".to_owned();
+        FullSyncError { state: LinkState::Merging, reason, diverged: None, must_queue: true }
+    }
+
     /// The peer refused the full sync, or the connection to it was lost.
     pub fn remote(reason: String) -> FullSyncError {
         let waits = RefusalKind::of(&reason) == Some(RefusalKind::Busy);
         let state = if waits { LinkState::Merging } else { LinkState::Refused };
-        FullSyncError { state, reason, diverged: None }
+        FullSyncError { state, reason, diverged: None, must_queue: false }
     }
 
     /// The local nodes did not provide the state. If they are only busy, the link stays `merging`.
@@ -94,6 +107,7 @@ impl FullSyncError {
             state: if waits { LinkState::Merging } else { LinkState::NeedsMerge },
             reason,
             diverged: None,
+            must_queue: false,
         }
     }
 }

@@ -55,6 +55,8 @@ const CHUNKS_IN_FLIGHT: (usize, usize) = (8, 32);
 /// The attempts to find a replica that can take a sync snapshot, and the pause between them.
 const SNAPSHOT_TRIES: usize = 20;
 const SNAPSHOT_PAUSE: Duration = Duration::from_millis(250);
+/// The changed keys of a full sync that has skipped the queue.
+const SMALL_KEYS_MAX: usize = 1024;
 
 /// The progress of a full sync.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -73,6 +75,8 @@ pub struct FullSyncProgress {
     pub stalled: bool,
     /// The peer waits for its clock, which reaches our timestamps at this time.
     pub parked_until: Option<Instant>,
+    /// The full sync has skipped the queue, and gives up unless it turns out to be small.
+    pub skipped_queue: bool,
 }
 
 /// Counts this process's full syncs, so that consecutive attempts get different ids.
@@ -107,6 +111,7 @@ pub async fn run(
                 return write(&leaders, &done).await.map_err(FullSyncError::local);
             }
             Err(SendError::Older(cursor)) => after = cursor,
+            Err(SendError::TooLarge) => return Err(FullSyncError::too_large()),
             Err(SendError::Local(reason)) => return Err(FullSyncError::local(reason)),
             Err(SendError::Remote(reason)) => return Err(FullSyncError::remote(reason)),
         }
@@ -228,6 +233,8 @@ async fn open(link: &Link, route: &Route) -> Result<Wire, String> {
 enum SendError {
     /// The peer is already at this position, so a newer snapshot is needed.
     Older(LogId),
+    /// See [`FullSyncError::too_large`].
+    TooLarge,
     /// The failure is in the local nodes.
     Local(String),
     /// The failure is on the peer's side.
@@ -372,6 +379,10 @@ impl Sending<'_> {
         }
         // Before the pin, which lets the log up to the snapshot be purged.
         let changed = if all_rows { Err("requested") } else { self.changed_keys().await? };
+        let is_small = changed.as_ref().is_ok_and(|keys| keys.iter().len() <= SMALL_KEYS_MAX);
+        if !is_small && self.progress.borrow().skipped_queue {
+            return Err(SendError::TooLarge);
+        }
         let (group, peer) = (self.route.group, &self.route.peer_name);
         match &changed {
             Ok(keys) => {

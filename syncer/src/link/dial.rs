@@ -107,8 +107,9 @@ impl Dialer {
         let _gauges = Gauges(self.peer.borrow().name.clone());
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let (mut turn, mut kept_for) = (first_turn(self.tls.identity()), KEPT_FOR);
+        let mut record = self.peer.clone();
         loop {
-            let peer = self.peer.borrow().clone();
+            let peer = record.borrow_and_update().clone();
             let reason = match self.connect(&peer, turn, kept_for).await {
                 Ok((link, control)) => {
                     let at = link.connection.remote_address();
@@ -134,7 +135,12 @@ impl Dialer {
             status.send_replace(LinkStatus::Down(reason));
             turn += 1;
             // Jitter, so that the two ends of a broken path do not dial in lockstep.
-            sleep(backoff.next_pause().mul_f64(rand::random_range(0.75..1.25))).await;
+            let pause = backoff.next_pause().mul_f64(rand::random_range(0.75..1.25));
+            tokio::select! {
+                () = sleep(pause) => {}
+                // The peer may be returning, or have new addresses.
+                Ok(()) = record.changed() => backoff.reset(),
+            }
         }
     }
 

@@ -27,6 +27,8 @@ const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pauses after failed full syncs, which give the cause time to clear. After a fence the first
 /// attempt is usually too early, and a new home waits for the next.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+/// How long a full sync waits for the request that PD makes when it hears of a new incarnation.
+const REQUEST_WAIT: Duration = Duration::from_millis(750);
 
 /// Runs one full sync of a group over a link, then records the completed request in the group.
 pub type FullSyncRunner = Arc<
@@ -46,6 +48,7 @@ pub type FullSyncRunner = Arc<
 pub struct GroupFullSyncs {
     runner: FullSyncRunner,
     permits: FullSyncPermits,
+    small_permits: Option<FullSyncPermits>,
     running: Arc<AtomicUsize>,
     served: Arc<AtomicUsize>,
 }
@@ -56,9 +59,15 @@ impl GroupFullSyncs {
         GroupFullSyncs {
             runner,
             permits: permits(),
+            small_permits: None,
             running: Arc::default(),
             served: Arc::default(),
         }
+    }
+
+    /// Lets small full syncs to returning peers skip the queue, with one of these permits.
+    pub fn with_small_permits(self, permits: &FullSyncPermits) -> GroupFullSyncs {
+        GroupFullSyncs { small_permits: Some(Arc::clone(permits)), ..self }
     }
 
     /// A handle for one peer, whose `permits` are shared with the other groups that ship to it.
@@ -114,6 +123,10 @@ pub struct FullSyncScheduler {
     ended: bool,
     /// Other groups hold all of the peer's permits.
     waits: bool,
+    /// The pending full sync has turned out to be too large to skip the queue.
+    must_queue: bool,
+    /// The next request ends the pause before `retry_at`.
+    expects_request: bool,
     /// Why the last attempt failed. Cleared by a successful one.
     failed: Option<FullSyncError>,
     /// Set while the peer is served from the log.
@@ -136,6 +149,8 @@ impl FullSyncScheduler {
             needed: false,
             ended: false,
             waits: false,
+            must_queue: false,
+            expects_request: false,
             failed: None,
             served: None,
         }
@@ -143,7 +158,16 @@ impl FullSyncScheduler {
 
     /// Records the number of the latest operator request.
     pub fn requested(&mut self, epoch: u64) {
+        if self.requested != epoch && std::mem::take(&mut self.expects_request) {
+            self.retry_at = Instant::now();
+        }
         self.requested = epoch;
+    }
+
+    /// Waits briefly for another request: a full sync that started before it would be repeated.
+    pub fn expect_request(&mut self) {
+        (self.expects_request, self.retry_at) = (true, Instant::now() + REQUEST_WAIT);
+        self.retry_pauses.reset();
     }
 
     /// Requires a full sync without an operator request.
@@ -209,12 +233,19 @@ impl FullSyncScheduler {
         self.running.is_some()
     }
 
-    /// Takes one of the peer's permits, if a full sync may start now.
-    fn permit(&mut self) -> Option<OwnedSemaphorePermit> {
+    /// Takes a permit if a full sync may start now, and says whether it skips the queue.
+    fn permit(&mut self, is_returning: bool) -> Option<(OwnedSemaphorePermit, bool)> {
         if self.is_active() || Instant::now() < self.retry_at {
             return None;
         }
-        let permit = Arc::clone(&self.full_syncs.permits).try_acquire_owned().ok();
+        self.expects_request = false;
+        let take = |permits: &FullSyncPermits| Arc::clone(permits).try_acquire_owned().ok();
+        let may_skip = is_returning && !self.must_queue;
+        let small = self.full_syncs.small_permits.as_ref().filter(|_| may_skip);
+        let permit = match take(&self.full_syncs.permits) {
+            Some(permit) => Some((permit, false)),
+            None => small.and_then(take).map(|permit| (permit, true)),
+        };
         self.waits = permit.is_none();
         if self.waits {
             self.retry_at = Instant::now() + PERMIT_POLL_INTERVAL;
@@ -230,12 +261,13 @@ impl FullSyncScheduler {
     /// Starts a full sync to a peer that has the log up to `after` and our writes up to `had_ms`.
     fn begin(
         &mut self,
-        permit: OwnedSemaphorePermit,
+        (permit, skipped_queue): (OwnedSemaphorePermit, bool),
         route: Route,
         link: Arc<Link>,
         (after, had_ms): (LogId, u64),
     ) {
-        let (reporter, progress) = watch::channel(FullSyncProgress::default());
+        let (reporter, progress) =
+            watch::channel(FullSyncProgress { skipped_queue, ..FullSyncProgress::default() });
         self.progress = progress;
         self.running_request = self.requested;
         let order =
@@ -254,10 +286,11 @@ impl FullSyncScheduler {
         self.failed = ended.clone().err().filter(|failed| failed.diverged.is_none());
         match &ended {
             Ok(()) => {
-                (self.needed, self.ended) = (false, true);
+                (self.needed, self.ended, self.must_queue) = (false, true, false);
                 self.done = self.running_request;
                 self.retry_pauses.reset();
             }
+            Err(FullSyncError { must_queue: true, .. }) => self.must_queue = true,
             Err(_) => self.retry_at = Instant::now() + self.retry_pauses.next_pause(),
         }
         ended
@@ -301,7 +334,8 @@ impl Outbound {
     pub(super) fn start_full_sync_if_due(&mut self) {
         let may = self.held.is_none() && self.diverged.is_none();
         let Some(link) = self.up.clone().filter(|_| may && self.needs_full_sync()) else { return };
-        let Some(permit) = self.full_sync.permit() else { return };
+        let is_returning = self.is_returning();
+        let Some(permit) = self.full_sync.permit(is_returning) else { return };
         self.close("a full sync is in progress".into());
         self.awaits_upgrade = None; // the full sync checks its own rows
         self.step(Event::Detach);
@@ -323,9 +357,50 @@ impl Outbound {
                 self.reopen_backoff.reset();
             }
             Err(FullSyncError { diverged: Some(diverged), .. }) => self.diverge(diverged),
+            Err(FullSyncError { must_queue: true, reason, .. }) => {
+                tracing::info!(%group, %peer, %reason, "outgoing full sync queued");
+            }
             Err(FullSyncError { reason, .. }) => {
                 tracing::warn!(%group, %peer, %reason, "outgoing full sync failed: retrying");
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::sync::Semaphore;
+
+    fn scheduler(regular: usize, small: usize) -> FullSyncScheduler {
+        let runner: FullSyncRunner = Arc::new(|_, _, _, _| Box::pin(async { Ok(()) }));
+        let [regular, small] = [regular, small].map(|count| Arc::new(Semaphore::new(count)));
+        let syncs = GroupFullSyncs::new(runner).with_small_permits(&small).with_permits(&regular);
+        FullSyncScheduler::new(syncs, 1, 0)
+    }
+
+    #[tokio::test]
+    async fn only_a_small_sync_to_a_returning_peer_skips_the_queue() {
+        assert!(!scheduler(1, 1).permit(true).unwrap().1);
+        assert!(scheduler(0, 1).permit(false).is_none());
+        assert!(scheduler(0, 0).permit(true).is_none());
+        let mut large = scheduler(0, 1);
+        let (permit, skipped_queue) = large.permit(true).unwrap();
+        assert!(skipped_queue);
+        let task = tokio::spawn(async { Err(FullSyncError::too_large()) });
+        let counted = Counted::by(&large.full_syncs.running);
+        large.running = Some(RunningSync { task, _counted: counted, _permit: permit });
+        assert!(large.ended().await.is_err());
+        assert!(large.permit(true).is_none() && large.waits && large.is_wanted());
+    }
+
+    #[test]
+    fn the_expected_request_ends_the_wait_for_it() {
+        let (mut waiting, before) = (scheduler(1, 0), Instant::now());
+        waiting.expect_request();
+        waiting.requested(1);
+        assert!(waiting.retry_at() >= before + REQUEST_WAIT);
+        waiting.requested(2);
+        assert!(waiting.permit(true).is_some());
     }
 }

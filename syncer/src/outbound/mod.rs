@@ -32,7 +32,7 @@ use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_base::ticks::next_tick;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, Transfer};
-use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::ids::{ClusterId, Incarnation, LogId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use merging::FullSyncScheduler;
@@ -108,6 +108,8 @@ pub struct Outbound {
     held: Option<Hold>,
     rewind_epoch: u64,
     up: Option<Arc<Link>>,
+    /// The peer's incarnation on the latest connection.
+    peer_incarnation: Option<Incarnation>,
     /// The dialer's latest reason for having no connection.
     why_down: String,
     /// Since when the peer has had no open stream.
@@ -206,6 +208,7 @@ impl Outbound {
             rewind_epoch,
             record,
             up: None,
+            peer_incarnation: None,
             why_down: String::new(),
             disconnected_since: Some(now),
             slow_peer: SlowPeerDetector::new(now),
@@ -272,7 +275,12 @@ impl Outbound {
                 changed = self.record.changed() => if changed.is_err() {
                     return self.discard_entries().await;
                 },
-                opened = opened(&mut self.opening) => self.opened(opened),
+                opened = opened(&mut self.opening) => {
+                    self.opened(opened);
+                    if self.is_returning() {
+                        publish_at = Instant::now(); // PD waits for this to count the peer as live
+                    }
+                }
                 message = next(&mut self.wire) => self.message(message),
                 result = self.full_sync.ended() => self.full_sync_ended(result),
                 () = sleep_until(wake.into()) => {
@@ -288,6 +296,10 @@ impl Outbound {
     fn must_rewind(&self) -> bool {
         self.rewind
             .is_some_and(|since| !self.full_sync.any_active() || since.elapsed() > REWIND_WAIT_MAX)
+    }
+
+    fn is_returning(&self) -> bool {
+        self.record.borrow().standing == Standing::Returning
     }
 
     fn wake_at(&self) -> Instant {
@@ -366,6 +378,12 @@ impl Outbound {
         };
         if !same {
             self.close(detail);
+            if let Some(link) = &up {
+                let before = self.peer_incarnation.replace(link.incarnation);
+                if self.is_returning() && before.is_some_and(|it| it < link.incarnation) {
+                    self.full_sync.expect_request();
+                }
+            }
             self.up = up;
             self.diverged = None; // the peer may be at another incarnation now
             self.awaits_upgrade = None;

@@ -22,7 +22,7 @@ use crate::outbound::{
 use crate::process::peers::Peers;
 use crate::process::poll;
 use crate::process::ports::AppendThrottles;
-use crate::route::{Peer, Route};
+use crate::route::{FullSyncPermits, Peer, Route};
 use crate::wire::Shape;
 use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
@@ -67,6 +67,8 @@ pub struct Context {
     pub leaders: Leaders,
     pub pd: PdClient,
     pub full_sync_requests: KnownRequests,
+    /// Limits the small full syncs that skip the queue.
+    pub small_syncs: FullSyncPermits,
     /// The learners of this process.
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
@@ -130,7 +132,7 @@ pub async fn run(
     );
     let (mut links, queues, mut counters) = (JoinSet::new(), PeerQueues::default(), Vec::new());
     let mut audits = JoinSet::new();
-    let full_syncs = GroupFullSyncs::new(runner(&context));
+    let full_syncs = GroupFullSyncs::new(runner(&context)).with_small_permits(&context.small_syncs);
     let following = Following::start(Instant::now());
     for peer in &task.peers {
         // A peer without a recorded position has completed no full sync.

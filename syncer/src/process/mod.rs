@@ -31,7 +31,7 @@ use crate::process::ports::{
     AppendThrottles, RaftService, StartError, bind_link_within, bind_rpc, check_identity, with_port,
 };
 use crate::process::settings::{Options, Settings};
-use crate::route::Peer;
+use crate::route::{FullSyncPermits, Peer, SMALL_SYNCS_MAX};
 use crate::wire::Shape;
 use flotilla_base::threads::RaftThreads;
 use flotilla_net::http::{Health, Http, ready_route};
@@ -51,12 +51,14 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 /// The heartbeat interval. PD reassigns our groups after one second of silence.
 const HEARTBEAT: Duration = Duration::from_millis(250);
-/// One in this many heartbeats includes the link statuses.
+/// One in this many heartbeats includes the link statuses. During a return all do, because PD
+/// takes its next steps from them.
 const BEATS_PER_LINK_REPORT: u32 = 4;
 /// Wait before PD is asked again after it failed.
 const PD_PAUSE: Duration = Duration::from_secs(1);
@@ -87,6 +89,7 @@ struct Shared {
     budget: Budget,
     audits: Audits,
     full_sync_requests: KnownRequests,
+    small_syncs: FullSyncPermits,
     endpoint: Endpoint,
     config: Config,
     options: Options,
@@ -163,6 +166,7 @@ impl Syncer {
             budget: Budget::new(usize::try_from(config.memory).unwrap_or(usize::MAX)),
             audits: Audits::new(config.audit_every),
             full_sync_requests: KnownRequests::default(),
+            small_syncs: Arc::new(Semaphore::new(SMALL_SYNCS_MAX)),
             endpoint,
             config,
             options,
@@ -375,7 +379,8 @@ impl Shared {
         let mut beat = 0u32;
         loop {
             beats.tick().await;
-            let links = beat.is_multiple_of(BEATS_PER_LINK_REPORT).then(|| self.links());
+            let is_due = beat.is_multiple_of(BEATS_PER_LINK_REPORT) || self.peers.any_returns();
+            let links = is_due.then(|| self.links());
             let views = if links.is_some() { self.views() } else { Vec::new() };
             let name = self.info.name.clone();
             self.pd.report_reached_caps(self.reached_caps());
@@ -470,6 +475,7 @@ impl Shared {
             audits: self.audits.clone(),
             pd: self.pd.clone(),
             full_sync_requests: self.full_sync_requests.clone(),
+            small_syncs: Arc::clone(&self.small_syncs),
             peers: Arc::clone(&self.peers),
         };
         let (link_views, assignment) = (LinkViews::default(), task.assignment.clone());

@@ -12,7 +12,7 @@ use crate::link::dial::{Dialer, LinkStatus as Connection};
 use crate::local::mesh::MeshPeer;
 use crate::route::{FullSyncPermits, Peer, permits};
 use crate::wire::MESH_APPLIED_VERSION;
-use flotilla_topology::api::{ClusterMap, PeerCluster};
+use flotilla_topology::api::{ClusterMap, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -102,6 +102,14 @@ impl Peers {
         self.kept.lock().peers.contains_key(&id)
     }
 
+    /// Whether a returning peer is connected.
+    pub fn any_returns(&self) -> bool {
+        self.kept.lock().peers.values().any(|peer| {
+            peer.record.borrow().standing == Standing::Returning
+                && matches!(*peer.link.borrow(), Connection::Up(_))
+        })
+    }
+
     /// Every peer, with its view of the mesh.
     pub fn seen(&self) -> Vec<MeshPeer> {
         let seen = |(id, kept): (&ClusterId, &KeptPeer)| {
@@ -163,7 +171,6 @@ mod tests {
     use crate::process::config::MEMORY_DEFAULT;
     use crate::wire::{Hello, LINK_VERSION};
     use flotilla_net::tls::issue::Authority;
-    use flotilla_topology::api::Standing;
     use flotilla_topology::ids::{Identity, Incarnation, Role};
 
     fn peer(id: u8) -> PeerCluster {
