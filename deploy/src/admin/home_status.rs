@@ -47,7 +47,8 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
             "{}{}{}, {} {}, voters {}; {}",
             match status.wait_regions {
                 0 => format!("max loss {} s", status.max_loss_ms.div_ceil(1000)),
-                _ if status.refusing => "strict, REFUSING writes".to_owned(),
+                _ if status.refusing && status.strict => "strict, REFUSING writes".to_owned(),
+                _ if status.refusing => "REFUSING writes".to_owned(),
                 _ if status.strict => "strict, writes wait for another region".to_owned(),
                 _ if status.alone => "NOT waiting for another region".to_owned(),
                 _ => "writes wait for another region".to_owned(),
