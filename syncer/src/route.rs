@@ -109,7 +109,7 @@ pub struct Peer {
 /// meanwhile, if possible.
 pub const FULL_SYNCS_MAX: usize = 4;
 
-/// Further concurrent full syncs from one syncer to all returning peers. They may compare only a
+/// Further concurrent full syncs from one syncer, shared by all returns. They may compare only a
 /// few changed keys, so round trips take most of their time. A node keeps enough sync snapshots for
 /// these and [`FULL_SYNCS_MAX`].
 pub const SMALL_SYNCS_MAX: usize = 12;

@@ -24,7 +24,7 @@
 //!   have already delivered.
 //! * A group for which no replica can take a snapshot yet lets other groups go first. A full sync
 //!   for an operator or a fence keeps shipping the log while it is queued.
-//! * A full sync to a returning peer skips the queue if only a few keys have changed, because a
+//! * In both directions, a return skips the queue if only a few keys have changed, because a
 //!   strict home accepts no writes until the last group is done.
 //! * Renewing an assignment would abort the group's full syncs, so a peer that needs the log read
 //!   again waits up to 30 s for them.

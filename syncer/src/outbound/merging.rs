@@ -65,7 +65,7 @@ impl GroupFullSyncs {
         }
     }
 
-    /// Lets small full syncs to returning peers skip the queue, with one of these permits.
+    /// Lets the small full syncs of a return skip the queue, with one of these permits.
     pub fn with_small_permits(self, permits: &FullSyncPermits) -> GroupFullSyncs {
         GroupFullSyncs { small_permits: Some(Arc::clone(permits)), ..self }
     }
@@ -334,7 +334,9 @@ impl Outbound {
     pub(super) fn start_full_sync_if_due(&mut self) {
         let may = self.held.is_none() && self.diverged.is_none();
         let Some(link) = self.up.clone().filter(|_| may && self.needs_full_sync()) else { return };
-        let is_returning = self.is_returning();
+        // No peer says that it counts this cluster as returning. A wrong guess costs one attempt.
+        let may_be_rejoining = self.route.origin.incarnation.0 > 1 && self.waits_for_full_sync();
+        let is_returning = self.is_returning() || may_be_rejoining;
         let Some(permit) = self.full_sync.permit(is_returning) else { return };
         self.close("a full sync is in progress".into());
         self.awaits_upgrade = None; // the full sync checks its own rows
