@@ -264,7 +264,12 @@ impl State {
 
     fn put_home(&mut self, home: NamespaceHome) {
         if let Some(record) = self.durable_mut().namespaces.get_mut(&home.namespace) {
+            let moves = record.home.as_ref().is_none_or(|known| known.home != home.home);
             record.home = Some(home);
+            if moves {
+                let name = record.info.spec.name.clone();
+                self.forget_past_lossless(&name);
+            }
         }
     }
 

@@ -30,6 +30,14 @@ impl State {
         self.durable_mut().peers.values_mut().for_each(|peer| peer.lossless.clear());
     }
 
+    /// Call it when a home moves. This cluster may have missed a later failover from the same peer.
+    pub(super) fn forget_past_lossless(&mut self, namespace: &str) {
+        let peers = self.durable_mut().peers.values_mut();
+        for record in peers.filter(|it| it.peer.standing == Standing::Live) {
+            record.lossless.retain(|it| it.namespace != namespace);
+        }
+    }
+
     /// From this policy on, the home here may acknowledge writes that the voters know nothing of.
     pub(super) fn record_forced_policy(&mut self, namespace: &str, version: u64) {
         let mut all = self.durable_mut().namespaces.values_mut();
@@ -49,7 +57,10 @@ impl State {
     pub(super) fn note_lossless(&self, facts: &mut Facts) {
         let away = self.durable.peers.values().filter(|it| it.peer.standing != Standing::Live);
         facts.lossless_takeovers = away.flat_map(|it| it.lossless.clone()).collect();
-        for LosslessTakeover { namespace, .. } in &facts.lossless_takeovers {
+        let back = self.durable.peers.values().filter(|it| it.peer.standing == Standing::Live);
+        facts.past_lossless_takeovers = back.flat_map(|it| it.lossless.clone()).collect();
+        let known = facts.lossless_takeovers.iter().chain(&facts.past_lossless_takeovers);
+        for LosslessTakeover { namespace, .. } in known {
             if let Some(last) = self.voter.last_cold_start(namespace) {
                 facts.cold_starts.insert(namespace.clone(), last);
             }

@@ -159,6 +159,7 @@ impl State {
         facts.rejoining = self.is_rejoining();
         facts.may_rejoin = self.return_reports().all(|it| it.stage != ReturnStage::Blocked);
         facts.settling = self.live.settling.lasts(self.live.now_ms);
+        facts.reconnecting = self.live.settling.reconnecting(self.live.now_ms);
         facts.cut_off_files = self
             .return_reports()
             .any(|it| it.lines.len() > usize::from(it.stage != ReturnStage::Idle));

@@ -1,18 +1,24 @@
-//! Notices the events after which a returning cluster needs a moment, so that the status does not
+//! Notices the events after which a cluster or a link needs a moment, so that the status does not
 //! take its elections and reconnects for faults. Only advice depends on this.
 
 use super::State;
+use super::live::SYNCER_SILENCE_MS;
 use flotilla_failover::timing::SILENCE_MS;
+use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::{ClusterId, Incarnation};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The time for members to start, for groups to elect leaders, and for links to connect.
 const SETTLING_MS: u64 = 20_000;
+/// The time for a stream to reopen. It adds to the 5 s in which a syncer notices a cut link.
+const RECONNECT_MS: u64 = 3_000;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Settling {
     last: Option<Observation>,
     until_ms: u64,
+    /// By peer, since when some link has been down, or none has been reported.
+    down_since_ms: BTreeMap<ClusterId, u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -41,6 +47,18 @@ impl Settling {
         self.last = Some(now);
     }
 
+    fn observe_links(&mut self, down: &[ClusterId], now_ms: u64) {
+        self.down_since_ms.retain(|peer, _| down.contains(peer));
+        for peer in down {
+            self.down_since_ms.entry(*peer).or_insert(now_ms);
+        }
+    }
+
+    pub(super) fn reconnecting(&self, now_ms: u64) -> BTreeSet<ClusterId> {
+        let recent = self.down_since_ms.iter().filter(|(_, ms)| now_ms < **ms + RECONNECT_MS);
+        recent.map(|(peer, _)| *peer).collect()
+    }
+
     pub(super) fn lasts(&self, now_ms: u64) -> bool {
         now_ms < self.until_ms
     }
@@ -55,12 +73,39 @@ impl State {
         let is_loading = self.map.homes.iter().any(|home| home.is_loading(incarnation));
         let rejoining = self.is_rejoining() || is_loading;
         self.live.settling.observe(Observation { at_ms, heard, incarnation, rejoining });
+        let peers = self.durable.counting_peers().map(|peer| peer.id);
+        let down = Vec::from_iter(peers.filter(|id| !self.are_links_up(*id)));
+        self.live.settling.observe_links(&down, at_ms);
+    }
+
+    /// Whether the running syncers report links to a peer, and none of those is down.
+    fn are_links_up(&self, peer: ClusterId) -> bool {
+        let syncers = self.live.syncers.values();
+        let running = syncers.filter(|it| self.live.now_ms <= it.heard_ms + SYNCER_SILENCE_MS);
+        let links = running.flat_map(|it| it.links.iter()).filter(|(link, _)| link.peer == peer);
+        let mut states = links.map(|(link, _)| link.state).peekable();
+        states.peek().is_some()
+            && !states.any(|it| matches!(it, LinkState::Disconnected | LinkState::Stalled))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_outage_of_a_link_counts_as_a_reconnect_for_a_limited_time() {
+        let (mut settling, peer) = (Settling::default(), ClusterId(2));
+        let mut reconnects = |down: &[ClusterId], now_ms: u64| {
+            settling.observe_links(down, now_ms);
+            settling.reconnecting(now_ms).contains(&peer)
+        };
+        assert!(reconnects(&[peer], 0));
+        assert!(reconnects(&[peer], RECONNECT_MS - 1));
+        assert!(!reconnects(&[peer], RECONNECT_MS));
+        assert!(!reconnects(&[], RECONNECT_MS + 1));
+        assert!(reconnects(&[peer], RECONNECT_MS + 2));
+    }
 
     #[test]
     fn each_stage_of_a_return_settles_for_a_limited_time() {

@@ -42,6 +42,10 @@ pub struct Facts {
     /// This cluster has only just started, regained contact with a peer, or advanced in a rejoin.
     /// Elections and reconnects are then no faults. Only a voter reports it.
     pub settling: bool,
+    /// The peers to which a link has only just gone down, as it does after a full sync and in a new
+    /// assignment. Only a voter reports them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub reconnecting: BTreeSet<ClusterId>,
     /// A PD keeps a file with writes that such a rejoin has undone.
     pub cut_off_files: bool,
     /// What the nodes have kept from before rewinds, oldest first.
@@ -50,6 +54,9 @@ pub struct Facts {
     pub failover: BTreeMap<String, FailoverPolicy>,
     /// This cluster's takeovers that lost no acknowledged write, until the old home is live again.
     pub lossless_takeovers: Vec<LosslessTakeover>,
+    /// The same once the old home is live again, until the next fence or move of the home.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub past_lossless_takeovers: Vec<LosslessTakeover>,
     /// For their namespaces, the last cold start of any group here, if all groups have reported.
     pub cold_starts: BTreeMap<String, Hlc>,
     /// The namespaces that a standby would take over if their home were lost now.

@@ -223,7 +223,7 @@ impl Regions<'_> {
         let is_replaced =
             |id: ClusterId| old == Some(id) && own.has_fenced(id) && self.is_expected(id);
         let awaited = own.home(namespace)?.waits_for.iter().copied().filter(|id| !is_replaced(*id));
-        let unlinked = awaited.clone().find(|id| own.has_lost_link(*id));
+        let unlinked = awaited.clone().find(|id| self.is_link_dead(home, *id));
         let worst = self.worst(awaited.map(|id| (id, self.defect(id, namespace))));
         let (id, defect) = worst.or(unlinked.map(|id| (id, Defect::Unreachable)))?;
         let remedy = match defect {
@@ -374,7 +374,7 @@ impl Regions<'_> {
     /// the most dead links to the others.
     pub(super) fn to_start(&self, is_needed: impl Fn(ClusterId) -> bool) -> Option<String> {
         let needed: Vec<_> = self.clusters().into_iter().filter(|id| is_needed(*id)).collect();
-        let is_dead = |from, to| self.statuses.get(&from).is_some_and(|it| it.has_lost_link(to));
+        let is_dead = |from, to| self.is_link_dead(from, to);
         let dead_links = |id: &&ClusterId| {
             needed.iter().filter(|peer| is_dead(**id, **peer) || is_dead(**peer, **id)).count()
         };

@@ -38,7 +38,7 @@ impl Regions<'_> {
     /// Whether `home` has every write that `from` acknowledged, provided that it has opened.
     fn is_lossless(&self, home: ClusterId, from: ClusterId, namespace: &str) -> bool {
         let Some(facts) = self.facts.get(&home) else { return false };
-        facts.lossless_takeovers.iter().any(|it| {
+        facts.lossless_takeovers.iter().chain(&facts.past_lossless_takeovers).any(|it| {
             (it.from, it.namespace.as_str()) == (from, namespace)
                 && facts.cold_starts.get(namespace).is_some_and(|last| *last <= it.started)
                 && self.upholds(home, it)
@@ -151,7 +151,10 @@ impl Regions<'_> {
         let is_back = !self.may_await(known.home.cluster, old.map.cluster)
             && matches!(self.defect(old.map.cluster, namespace), None | Some(Defect::CutOff));
         let head = format!("`{}` has rejoined after the failover of", old.map.name);
-        let tail = ": if it held writes that were cut off, the rejoin saved them to a file";
+        let tail = match self.is_lossless(known.home.cluster, old.map.cluster, namespace) {
+            true => ": the takeover lost no acknowledged write",
+            false => ": if it held writes that were cut off, the rejoin saved them to a file",
+        };
         is_back.then(|| Sentence::new(Severity::Ok, head, tail))
     }
 

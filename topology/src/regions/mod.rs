@@ -154,6 +154,12 @@ impl<'a> Regions<'a> {
         standbys.flat_map(|(_, facts)| &facts.protected).any(|it| it == namespace)
     }
 
+    /// Whether the links from one cluster to another have been down for longer than a reconnect.
+    fn is_link_dead(&self, from: ClusterId, to: ClusterId) -> bool {
+        self.statuses.get(&from).is_some_and(|it| it.has_lost_link(to))
+            && !self.facts[&from].reconnecting.contains(&to)
+    }
+
     fn is_fenced(&self, id: ClusterId) -> bool {
         self.others(id).any(|other| other.has_fenced(id))
     }

@@ -1,7 +1,7 @@
 //! The one thing to do, and the problems that need no step of their own.
 
 use super::remedy::await_takeover;
-use super::{Action, Crisis, CrisisKind, Regions, Severity, Statement};
+use super::{Action, Crisis, CrisisKind, Regions, Severity, Statement, is_down};
 use crate::api::{ClusterStatus, HomeState};
 use crate::ids::ClusterId;
 use serde::Serialize;
@@ -33,8 +33,14 @@ impl Regions<'_> {
         let repair = self.statuses.values().find_map(|at| {
             let explained = consequences.get(&at.map.name);
             let is_own = |index: &usize| explained.is_none_or(|it| !it.contains(index));
-            let problem = &at.problems[(0..at.problems.len()).find(is_own)?];
-            Some(format!("Fix this in `{}`: {}.", at.map.name, problem.trim_end_matches('.')))
+            let index = (0..at.problems.len()).find(is_own)?;
+            let problem = at.problems[index].trim_end_matches('.');
+            let text = format!("Fix this in `{}`: {problem}.", at.map.name);
+            let is_regional = self.facts[&at.map.cluster].region_problems.contains(&index);
+            Some(match is_regional && self.may_have_isolated_home() {
+                true => (NextStep::Wait, await_takeover(&text)),
+                false => (NextStep::Repair, text),
+            })
         });
         let remedy = crisis.map(|it| self.step_in(it));
         let waits = remedy.as_ref().is_none_or(|(step, _)| *step == NextStep::Wait);
@@ -55,8 +61,8 @@ impl Regions<'_> {
         } else if let Some(name) = self.lost_stores.first() {
             let text = format!("Restore or rebuild the PD of `{name}`, which has lost its data.");
             (NextStep::Repair, text)
-        } else if let Some(text) = repair {
-            (NextStep::Repair, text)
+        } else if let Some(repair) = repair {
+            repair
         } else if !consequences.is_empty() {
             (NextStep::Wait, "Wait.".to_owned())
         } else if let Some(name) = self.keeps_cut_off_file() {
@@ -77,6 +83,19 @@ impl Regions<'_> {
         self.namespaces(|info| info.spec.synced).into_iter().any(|namespace| {
             let home = self.home(namespace).map(|known| known.home.cluster);
             home.is_some_and(|id| self.name(id) == cluster && self.is_protected(id, namespace))
+        })
+    }
+
+    /// Whether a standby could take over from a home that finds that none could. That is the first
+    /// sign of the home's isolation, before its lease expires.
+    fn may_have_isolated_home(&self) -> bool {
+        self.namespaces(|info| info.spec.synced).into_iter().any(|namespace| {
+            self.home(namespace).map(|known| known.home.cluster).is_some_and(|home| {
+                let own = self.facts.get(&home);
+                own.is_some_and(|own| !own.protected.iter().any(|it| it == namespace))
+                    && self.is_protected(home, namespace)
+                    && !self.is_alone(namespace)
+            })
         })
     }
 
@@ -122,8 +141,9 @@ impl Regions<'_> {
     fn caused(&self, at: &ClusterStatus, causes: &BTreeSet<ClusterId>) -> Vec<usize> {
         let (id, mut indexes) = (at.map.cluster, Vec::<usize>::new());
         let facts = &self.facts[&id];
-        let stopped = at.links.iter().filter(|it| !it.state.moves()).map(|it| it.peer);
-        let mut troubled = stopped.chain(facts.unheard_voters.iter().copied());
+        let stopped = at.links.iter().filter(|it| !it.state.moves());
+        let lasting = stopped.filter(|it| !(is_down(it) && facts.reconnecting.contains(&it.peer)));
+        let mut troubled = lasting.map(|it| it.peer).chain(facts.unheard_voters.iter().copied());
         let is_explained = !causes.is_empty() && troubled.all(|it| causes.contains(&it));
         // Only a problem tells of a new home that fails to open.
         let is_opening = at.homes().iter().any(|it| it.state == HomeState::Opening);

@@ -35,7 +35,14 @@ fn mistake(status: &Json, lost: Option<&str>) -> Option<&'static str> {
         }
     }
     let summary = &status["summary"];
-    let may_need_repair = lost.is_some() || items(&status["clusters"]).iter().any(has_own_problem);
+    let clusters = items(&status["clusters"]);
+    let is_protected = |it: &Json| !items(&it["facts"]["protected"]).is_empty();
+    let mut protected = clusters.iter().filter(|it| is_protected(it)).peekable();
+    // Only the survivors find that a takeover is possible.
+    let awaits_takeover =
+        protected.peek().is_some() && protected.all(|it| it["map"]["name"].as_str() != lost);
+    let may_need_repair =
+        (lost.is_some() && !awaits_takeover) || clusters.iter().any(has_own_problem);
     if summary["loss"]["level"] == "bad" {
         Some("it warns of lost writes")
     } else if status["crises"][0]["kind"] == "writes-stopped" && summary["step"] != "wait" {

@@ -1,7 +1,7 @@
 //! What the PD of a cluster that an automatic failover has fenced may ask.
 
 use super::*;
-use flotilla_topology::api::{Home, LinkOp};
+use flotilla_topology::api::{Home, LinkOp, LosslessTakeover};
 
 const EAST: ClusterId = ClusterId(1);
 const WEST: ClusterId = ClusterId(2);
@@ -133,4 +133,23 @@ fn the_progress_of_a_rejoin_is_shown_only_beside_problems() {
     assert_eq!(report(&mut world, ReturnStage::Rejoining), (true, true, false));
     let status = world.state.status();
     assert!(status.problems[status.facts.region_problems[0]].contains("`west` is fenced"));
+}
+
+#[test]
+fn a_lossless_takeover_is_reported_after_the_return_until_the_home_moves() {
+    let counts = |world: &World| {
+        let facts = world.state.status().facts;
+        (facts.lossless_takeovers.len(), facts.past_lossless_takeovers.len())
+    };
+    let (mut world, mut takeover) = (World::after_takeover(), LosslessTakeover::default());
+    (takeover.namespace, takeover.from) = ("default".into(), WEST);
+    let before = world.state.clone();
+    world.state.record_mut(WEST).lossless.push(takeover);
+    store(&mut world.records, &world.state.publish(&before));
+    assert!(world.allows(WEST, set(5, EAST)) && world.allows(WEST, link("2", LinkOp::Return)));
+    assert_eq!(counts(&world), (1, 0));
+    world.ask(PdRequest::PeerLive { peer: WEST });
+    assert_eq!(counts(&world), (0, 1));
+    world.ask(set(7, EAST));
+    assert_eq!(counts(&world), (0, 0));
 }

@@ -2,8 +2,8 @@
 
 use super::{EAST, GROUP, NOW_MS, WEST, assign, health, healthy, lose_lease, stop_link, take_over};
 use crate::api::{
-    CutOff, FailoverPolicy, HomeState, IncompleteGroup, LinkReason, LinkState, LosslessTakeover,
-    PeerCluster, Standing, Status,
+    CutOff, FailoverPolicy, HomeState, IncompleteGroup, LinkReason, LinkState, LinkStatus,
+    LosslessTakeover, PeerCluster, Standing, Status,
 };
 use crate::ids::ClusterId;
 use crate::regions::{Action, CrisisKind, NextStep, Regions, Severity, Summary, cap_notices};
@@ -368,4 +368,65 @@ fn the_old_view_of_a_fenced_region_accuses_no_other() {
         assert_eq!(crisis.kind, CrisisKind::OutOfSync);
         assert_eq!(crisis.remedy.action, Some(Action::Failback("west".into())));
     }
+}
+
+#[test]
+fn a_link_between_survivors_is_lost_only_after_the_time_for_a_reconnect() {
+    let [mut east, mut west] = replaced();
+    west.map.peers.push(PeerCluster { id: NORTH, name: "north".into(), ..Default::default() });
+    west.links.push(LinkStatus::new(GROUP, NORTH, LinkState::Disconnected));
+    let [mut north, _] = automatic();
+    north.map.cluster = NORTH;
+    north.map.name = "north".into();
+    assign(&mut north, WEST, HomeState::ReadOnly);
+    health(&mut west).homes[0].state = HomeState::Opening;
+    health(&mut west).homes[0].waits_for = vec![EAST, NORTH];
+    assert!(summary(&[&west, &north]).writes.text.ends_with("`north`, which is unreachable."));
+    west.facts.reconnecting.insert(NORTH);
+    assert_eq!(advice(&[&west, &north]), "Bring `east` back.");
+
+    // At the end of the return, a new assignment reopens the streams to all peers.
+    assign(&mut west, WEST, HomeState::Open);
+    west.map.peers[0].standing = Standing::Live;
+    east.facts.rejoining = true;
+    west.problems = vec!["disconnected".into()];
+    west.facts.region_problems = vec![0];
+    assert_eq!(advice(&[&east, &west, &north]), "Wait.");
+    west.facts.reconnecting.clear();
+    assert_eq!(advice(&[&east, &west, &north]), "Fix this in `west`: disconnected.");
+}
+
+#[test]
+fn the_first_signs_of_an_isolated_home_need_no_repair() {
+    for troubled in 0..2 {
+        let step = |protected: [bool; 2], is_regional: bool| {
+            let mut all = automatic();
+            for (at, is_protected) in all.iter_mut().zip(protected) {
+                at.facts.protected.extend(is_protected.then(|| "jobs".to_owned()));
+            }
+            all[troubled].problems = vec!["trouble".into()];
+            all[troubled].facts.region_problems.extend(is_regional.then_some(0_usize));
+            summary(&[&all[0], &all[1]]).step
+        };
+        assert_eq!(step([false, true], true), NextStep::Wait);
+        assert_eq!(step([false, true], false), NextStep::Repair);
+        assert_eq!(step([false, false], true), NextStep::Repair);
+        assert_eq!(step([true, true], true), NextStep::Repair);
+    }
+}
+
+#[test]
+fn a_takeover_stays_lossless_after_the_return_while_its_proof_holds() {
+    let claims = |change: fn(&mut Status, &mut Status)| {
+        let [mut east, mut west] = replaced();
+        west.map.peers[0].standing = Standing::Live;
+        health(&mut west).homes[0].cut_off.clear();
+        west.facts.past_lossless_takeovers = std::mem::take(&mut west.facts.lossless_takeovers);
+        change(&mut east, &mut west);
+        summary(&[&east, &west]).loss.text.contains("lost no acknowledged write")
+    };
+    assert!(claims(|_, _| ()));
+    assert!(!claims(|_, west| west.facts.past_lossless_takeovers.clear()));
+    assert!(!claims(|_, west| west.facts.cold_starts = [("jobs".into(), Hlc(6))].into()));
+    assert!(!claims(|east, _| east.facts.forced_policies = [("jobs".into(), 8)].into()));
 }
