@@ -49,7 +49,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill split join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -149,6 +149,9 @@ hunt: $(LAB_BUILD) ## does the same with three clusters of two syncers each
 
 drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies
 	@$(LAB_BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1)
+
+split: $(LAB_BUILD) ## kills the command, leaders and PD in every state of a split for MINUTES, from SEED
+	@$(LAB_BINARY) chaos --scenario split --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
 
 failover: $(LAB_BUILD) ## kills a node ROUNDS times and measures the write outage (target: 1.5 s)
 	@$(LAB_BINARY) chaos --scenario failover --rounds $(ROUNDS) $(if $(SEED),--seed $(SEED))

@@ -16,3 +16,8 @@
     - name: Wait
       ansible.builtin.import_role: { name: flotilla, tasks_from: links }
       when: not ansible_check_mode
+
+    - name: Remove the marker of a new PD
+      ansible.builtin.file: { path: "{{ flotilla_dir }}/pd/from-peers", state: absent }
+      become: true
+      when: "'pd' in flotilla_processes"

@@ -476,6 +476,7 @@ async fn read_here(
             Err(error) if error.is_postponed() => {
                 return vec![Outcome::postponed(); commands.len()];
             }
+            Err(ReadError::Behind) if group.is_closed_by_split() => return not_applied(None),
             Err(error) => {
                 tracing::warn!(%error, "a forwarded read was not answered");
                 return not_applied(None);

@@ -51,6 +51,10 @@ pub const BACKLOG_SECONDS_DEFAULT: u64 = 24 * 3600;
 /// The least budget: less is the backlog of a busy second.
 pub const BACKLOG_BUDGET_MIN: u64 = 64 << 20;
 
+/// If PD's directory has this file when PD starts, it creates the databases as `--from-peers` does.
+/// It is no key of the configuration, because it applies to one bootstrap and not to a later one.
+const FROM_PEERS_FILE: &str = "from-peers";
+
 /// The configuration of a PD. Field names are the keys of the file.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -286,7 +290,7 @@ struct BootstrapKeys {
     /// Default: 3.
     #[serde(deserialize_with = "lenient::number")]
     nodes: Option<usize>,
-    /// Number of groups of `default`, 1 to 1,024. It cannot be changed afterwards. Default: 1 if
+    /// Number of groups of `default`, 1 to 1,024. Afterwards it can only grow. Default: 1 if
     /// colocated, else 8.
     #[serde(deserialize_with = "lenient::number")]
     partitions: Option<u32>,
@@ -517,6 +521,7 @@ impl Config {
                 databases: self.bootstrap.databases,
                 routing: self.bootstrap.routing().map_err(invalid)?,
                 expiration: self.bootstrap.expiration,
+                from_peers: self.dir.join(FROM_PEERS_FILE).exists(),
             },
             schedule: self.schedule.settings().map_err(ConfigError::Invalid)?,
             backlog_budget_bytes: self.backlog_budget_bytes,
@@ -648,6 +653,7 @@ mod tests {
             databases: 1,
             routing: Default::default(),
             expiration: Default::default(),
+            from_peers: false,
         };
         assert_eq!(settings.bootstrap, released);
         let lone = parse("[bootstrap]\nnodes = 1").unwrap();

@@ -322,6 +322,7 @@ impl Driver {
                 metrics::histogram!("flotilla_pd_commit_seconds")
                     .record(began.elapsed().as_secs_f64());
                 log_operations(&state, &step.state);
+                log_splits(state.map(), step.state.map());
                 failover::log_takeovers(&state, &step.state);
             }
             state = step.state;
@@ -384,6 +385,19 @@ fn log_operations(before: &State, after: &State) {
         if !before.operations().iter().any(|was| (was.id, was.state) == (now.id, now.state)) {
             let (id, state, detail) = (now.id, now.state.word(), &now.detail);
             tracing::info!(id, steps = now.done, detail, "operation {state}: {}", now.kind);
+        }
+    }
+}
+
+/// Logs the splits that have begun, changed their phase or ended.
+fn log_splits(before: &ClusterMap, after: &ClusterMap) {
+    for info in after.served_namespaces() {
+        let [was, now] = [before, after].map(|map| map.split_of(info.id).map(|(_, it)| it.phase));
+        let namespace = &info.spec.name;
+        match now {
+            _ if was == now => {}
+            Some(phase) => tracing::info!(namespace, ?phase, "a split has entered a phase"),
+            None => tracing::info!(namespace, "a split has ended: its unused groups are dropped"),
         }
     }
 }
@@ -474,6 +488,7 @@ mod tests {
                 databases: 1,
                 routing: Default::default(),
                 expiration: Default::default(),
+                from_peers: false,
             },
             schedule: Default::default(),
             backlog_budget_bytes: 1 << 30,

@@ -8,7 +8,7 @@
 use crate::definitions::Definitions;
 use crate::driver::{DriverHandle, encode};
 use crate::standby::service::ReturnService;
-use crate::state::Input;
+use crate::state::{Input, NewCopyInput};
 use crate::time_series::Recorder;
 use crate::voting;
 use bytes::Bytes;
@@ -175,6 +175,12 @@ async fn answer(
             if let Some(max_size) = call.max_size =>
         {
             Input::SizeLimit { name, max_size, dry_run }
+        }
+        PdRequest::ConfigureNamespace { name, dry_run, .. } if let Some(request) = call.split => {
+            Input::Split { name, request, dry_run }
+        }
+        PdRequest::ConfigureNamespace { name, dry_run, .. } if call.end_loading => {
+            Input::NewCopy(NewCopyInput::EndLoading { name, dry_run })
         }
         request => {
             Input::Request { process, certificate_seconds_left, level, load: call.load, request }

@@ -5,6 +5,7 @@
 //! in it is desired state: nodes and group leaders converge to it on their own, idempotently.
 
 mod archives;
+mod beside_options;
 mod calls;
 mod checkpoints;
 mod health;
@@ -13,11 +14,13 @@ mod levels;
 mod links;
 mod load;
 mod lookup;
+mod mixed_slots;
 mod operations;
 mod peer_link;
 mod recovery;
 mod safe_time;
 mod size_limits;
+mod splits;
 mod status;
 mod storage;
 mod transfers;
@@ -37,6 +40,7 @@ pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
 pub use load::{GroupLoad, LongScript, NodeDisk, NodeLoad};
+pub use mixed_slots::{MixedCount, MixedSlots};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,
@@ -48,6 +52,7 @@ pub use recovery::{
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use size_limits::{MaxSize, NamespaceSize, SizeLimit};
+pub use splits::{SplitOrder, SplitProgress, SplitReport, SplitRequest, SplitRole};
 pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};
 pub use transfers::{Outrun, OutrunCause, SentSnapshot, Transfer, TransferKind};
@@ -144,7 +149,7 @@ pub struct NamespaceInfo {
     #[serde(default)]
     pub switched: bool,
     /// Its settings beyond the spec.
-    #[serde(flatten, with = "size_limits::beside_options")]
+    #[serde(flatten, with = "beside_options")]
     pub options: NamespaceOptions,
 }
 

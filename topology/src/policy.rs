@@ -1,8 +1,10 @@
 //! Format levels, namespace options, and the policy that a group derives from them.
 
 mod size_limit;
+mod split;
 
 pub use size_limit::SizeLimit;
+pub use split::{Split, SplitPhase};
 
 use crate::routing::{PrefixRule, Routing};
 use crate::slot::Slot;
@@ -107,6 +109,13 @@ pub struct NamespaceOptions {
     /// Needs format level 5. A [`Policy`] does not carry it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size_limit: Option<SizeLimit>,
+    /// Set by PD in a staging namespace. Needs format level 5. A [`Policy`] does not carry it.
+    #[serde(skip)]
+    pub split: Option<Split>,
+    /// A new copy that answers `-LOADING` until its peers have filled it, when PD clears this.
+    /// Needs format level 5. A [`Policy`] has it as `loading`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub from_peers: bool,
 }
 
 impl NamespaceOptions {
@@ -117,6 +126,8 @@ impl NamespaceOptions {
         routing: Routing::Key,
         expiration: Expiration::Consistent,
         size_limit: None,
+        split: None,
+        from_peers: false,
     };
 
     /// The options of a colocated namespace.
@@ -255,7 +266,7 @@ pub struct Policy {
     pub events: KeyspaceEvents,
     /// Only one cluster accepts writes. Like `events`, this is in the policy of a leader only.
     pub has_home: bool,
-    /// The namespace is being refilled after a failback, so its data is incomplete.
+    /// Peers are filling the namespace, as a new copy or in a failback, so its data is incomplete.
     pub loading: bool,
 }
 
@@ -352,6 +363,8 @@ impl SharedPolicy {
             routing: PrefixRule::new(delimiter, parts).map_or(Routing::Key, Routing::Prefix),
             expiration: if flags & 4 == 0 { Expiration::Consistent } else { Expiration::Local },
             size_limit: None,
+            split: None,
+            from_peers: false,
         };
         Policy {
             level: FormatLevel(level),

@@ -6,7 +6,7 @@ use crate::vitals::Census;
 use crate::wan::Path;
 use crate::workload::StatusSource;
 use anyhow::{Result, bail};
-use flotilla_topology::api::{LinkOp, LinkState, PeerCluster};
+use flotilla_topology::api::{ClusterMap, LinkOp, LinkState, PeerCluster};
 use flotilla_topology::ids::Role;
 use flotilla_topology::slot::SlotRange;
 use futures::future::BoxFuture;
@@ -271,6 +271,16 @@ pub trait Machines: Send + Sync {
     /// Starts an empty node in a datacenter. [`World::members`] lists it from then on.
     fn add_node<'a>(&'a self, datacenter: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { bail!("no node can be added to {datacenter}") })
+    }
+
+    /// Prepares a `flotilla` command for these clusters. Dropping its process kills it.
+    fn command(&self, words: &[&str]) -> Result<tokio::process::Command> {
+        bail!("cannot run `{}` on these machines", words.join(" "))
+    }
+
+    /// The map of a cluster, from its PD.
+    fn cluster_map<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<ClusterMap>> {
+        Box::pin(async move { bail!("{cluster} has no map") })
     }
 }
 

@@ -16,7 +16,22 @@ use std::collections::{BTreeMap, BTreeSet};
 const FILE_BYTES: usize = 8 << 20;
 
 /// Copies these namespaces of the map to `store`, and writes the manifest. `id` is a random number.
+///
+/// If one is split meanwhile, all are copied again, so that their snapshots stay close in time.
 pub async fn take(
+    cluster: &Cluster,
+    (map, namespaces): (&ClusterMap, &[&NamespaceInfo]),
+    (store, id): (&Store, u64),
+    report: Report<'_>,
+) -> Result<Manifest> {
+    let attempt = async |map: &ClusterMap, namespaces: &[&NamespaceInfo]| {
+        take_once(cluster, (map, namespaces), (store, id), report).await
+    };
+    cluster.across_splits((map, namespaces), attempt).await
+}
+
+/// As [`take`], but fails if a split replaces groups of this map.
+pub(crate) async fn take_once(
     cluster: &Cluster,
     (map, namespaces): (&ClusterMap, &[&NamespaceInfo]),
     (store, id): (&Store, u64),
@@ -70,6 +85,7 @@ pub(crate) fn describe(
         placement: map.placement.namespaces.get(&info.spec.name).cloned(),
         max_bytes: info.options.size_limit.map(|limit| limit.max_bytes.get()),
         groups,
+        split_into: Vec::new(),
     }
 }
 
@@ -83,7 +99,8 @@ pub(crate) async fn finish(
     // The keys are worth having even while PD is down, or to a user that may not list the others.
     let users = cluster.users().await;
     let users = users.inspect_err(|error| tracing::warn!(%error, "the backup lacks the ACL users"));
-    let others = map.namespaces.iter().filter(|info| namespaces.iter().all(|it| it.id != info.id));
+    let others =
+        map.served_namespaces().filter(|info| namespaces.iter().all(|it| it.id != info.id));
     let manifest = Manifest {
         format: file::VERSION,
         id,
@@ -110,7 +127,11 @@ pub(crate) async fn finish(
 /// Changes whenever a setting or a user changes that only a new base would record.
 pub fn settings_digest(cluster: &Cluster, map: &ClusterMap) -> u64 {
     let homes = Vec::from_iter(map.homes.iter().map(|home| (home.namespace, &home.name)));
-    let settings = (&map.namespaces, homes, &map.placement.namespaces, map.users_version);
+    let mut namespaces = Vec::from_iter(map.served_namespaces().cloned());
+    namespaces.iter_mut().for_each(|it| it.options.from_peers = false);
+    let mut placements = map.placement.namespaces.clone();
+    placements.retain(|name, _| map.namespace_named(name).is_none_or(|it| !it.is_staging()));
+    let settings = (namespaces, homes, placements, map.users_version);
     let json = serde_json::to_vec(&(settings, cluster.policies())).expect("all keys are strings");
     crc32c::crc32c(&json).into()
 }

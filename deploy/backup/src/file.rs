@@ -11,6 +11,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::Read;
+use std::ops::RangeInclusive;
 
 const MAGIC: &[u8] = b"FLBK";
 /// The version of binary files, and the `format` of JSON files.
@@ -72,6 +73,14 @@ pub(crate) fn from_json<T: DeserializeOwned>(file: &[u8]) -> Result<T, String> {
 
 /// Reads a file of [`to_json`] whose member `format` must be `version`.
 pub fn from_json_of<T: DeserializeOwned>(version: u8, file: &[u8]) -> Result<T, String> {
+    from_json_in(version..=version, file)
+}
+
+/// As [`from_json_of`], for a file that has several formats.
+pub(crate) fn from_json_in<T: DeserializeOwned>(
+    versions: RangeInclusive<u8>,
+    file: &[u8],
+) -> Result<T, String> {
     #[derive(Deserialize)]
     struct Versioned {
         format: u64,
@@ -80,7 +89,8 @@ pub fn from_json_of<T: DeserializeOwned>(version: u8, file: &[u8]) -> Result<T, 
         return Err("it does not start with a checksum".to_owned());
     }
     let Versioned { format } = serde_json::from_slice(file).map_err(|error| error.to_string())?;
-    if format != u64::from(version) {
+    if !u8::try_from(format).is_ok_and(|format| versions.contains(&format)) {
+        let version = versions.end();
         return Err(format!("it has format {format}, and this release reads format {version}"));
     }
     serde_json::from_slice(file).map_err(|error| error.to_string())

@@ -2,6 +2,7 @@
 
 use crate::archive::{Catalog, Part, Segment};
 use crate::file;
+use crate::lineage::Child;
 use crate::manifest::{self, Manifest, Namespace, RowFile, Snapshot};
 use bytes::Bytes;
 use flotilla_base::checked_json;
@@ -23,6 +24,13 @@ pub fn targets() -> Vec<Target> {
     let segment = Segment { archive: 1, number: 300, complete_ms: 1 << 40, parts };
     let mut catalog = Catalog::new(1, &ClusterMap::new(ClusterId(1), "east"));
     catalog.start_chain(GroupId(1), "default", Position::default());
+    let mut split = catalog.clone();
+    let child = |index: u32| Child {
+        group: GroupId(2 + index),
+        slots: SlotRange::partition(index, 2),
+        start: Position::default(),
+    };
+    split.split_chain(1, &[0, 1].map(child));
     vec![
         Target::new("backup-rows", vec![rows], manifest::decode_rows, |it| {
             manifest::encode_rows(it)
@@ -30,7 +38,8 @@ pub fn targets() -> Vec<Target> {
         .sealed(),
         Target::new("backup-segment", vec![segment], Segment::decode_body, Segment::encode_body),
         json("backup-manifest", sample_manifest(), Manifest::decode),
-        json("backup-catalog", catalog, file::from_json),
+        json("backup-catalog", catalog, Catalog::decode),
+        json("backup-catalog-split", split, Catalog::decode),
     ]
 }
 
@@ -71,6 +80,7 @@ fn sample_manifest() -> Manifest {
         placement: None,
         max_bytes: Some(1 << 30),
         groups: vec![Snapshot { group, slots, position, time_ms: 5, rows: 1, files }],
+        split_into: Vec::new(),
     };
     Manifest {
         directories: Default::default(),

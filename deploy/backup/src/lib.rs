@@ -27,6 +27,8 @@ pub mod snapshots;
 
 pub mod log;
 
+pub mod lineage;
+
 pub mod manifest;
 
 pub mod base;
@@ -44,6 +46,8 @@ pub mod replay;
 pub mod contents;
 
 pub mod restore;
+
+pub mod split;
 
 #[cfg(feature = "lab")]
 pub mod fuzz;

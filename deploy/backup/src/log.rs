@@ -1,4 +1,4 @@
-//! Follows the committed log of a group, for archives and exports.
+//! Follows the committed log of a group, for archives, exports and splits.
 //!
 //! A follower is no member of the group. It pulls applied entries at its own pace, and stores a
 //! [`Hold`] in the group, from which on all replicas retain their logs within the backlog budget.
@@ -15,9 +15,10 @@ use flotilla_model::entry::{Entry, RowOp};
 use flotilla_model::keys;
 use flotilla_model::view::{Overlay, View};
 use flotilla_raft::log::{Record, RecordKind};
+use flotilla_topology::api::{ClusterMap, SplitRole};
 use flotilla_topology::ids::{GroupId, LogId};
 use futures::{StreamExt, TryStreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 /// A group without a leader holds up a round for about this long.
@@ -28,10 +29,14 @@ pub const POLLS_AT_ONCE: usize = 16;
 const HOLD_INTERVAL: Duration = Duration::from_secs(10);
 /// A failure that persists is logged this often.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a release looks for groups that a split has added meanwhile.
+const RELEASE_ROUNDS_MAX: usize = 40;
+/// The pause between those rounds while a swap is undecided.
+const SWAP_PAUSE: Duration = Duration::from_millis(250);
 /// One poll reads about so many bytes at most.
 const POLL_BYTES: usize = 4 << 20;
 /// No entry is larger: it must fit a message between replicas.
-const ENTRY_BYTES_MAX: usize = flotilla_net::transport::PAYLOAD_BYTES_MAX;
+pub(crate) const ENTRY_BYTES_MAX: usize = flotilla_net::transport::PAYLOAD_BYTES_MAX;
 
 /// Consecutive entries of a group's log.
 #[derive(Debug, Clone, Default)]
@@ -49,6 +54,17 @@ pub struct Tail {
     pub restoring: Vec<(u64, bool)>,
 }
 
+/// What [`read`] returns of a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Selection {
+    /// Whether entries keep the operations that a backup leaves out.
+    pub(crate) all_ops: bool,
+    /// The index of the last entry to read.
+    pub(crate) through: u64,
+    /// An entry that takes several answers is [`Error::Incomplete`] beyond this size.
+    pub(crate) large_bytes_max: usize,
+}
+
 /// Reads the entries after a position, for the follower with this id. `None` is a gap: no replica
 /// has the next entry any more, the group lacks the follower's hold, or the next entry belongs to
 /// a rewind or a rejoin, whose intermediate states must not be copied.
@@ -58,9 +74,22 @@ pub async fn poll(
     from: Position,
     timeout: Duration,
 ) -> Result<Option<Tail>> {
+    let saved = Selection { all_ops: false, through: u64::MAX, large_bytes_max: usize::MAX };
+    read(cluster, (follower, group), from, saved, timeout).await
+}
+
+/// As [`poll`], for a selection of the log.
+pub(crate) async fn read(
+    cluster: &Cluster,
+    (follower, group): (u64, GroupId),
+    from: Position,
+    Selection { all_ops, through, large_bytes_max }: Selection,
+    timeout: Duration,
+) -> Result<Option<Tail>> {
     let mut tail = Tail { end: from, ..Tail::default() };
     loop {
-        let fetched = fetch(cluster, (follower, group), tail.end.log_id, timeout).await;
+        let fetched =
+            fetch(cluster, (follower, group), tail.end.log_id, large_bytes_max, timeout).await;
         // What was read before a failure is kept. The next poll meets the failure again.
         let (records, complete_ms) = match fetched {
             Ok(Some(fetched)) => fetched,
@@ -73,11 +102,13 @@ pub async fn poll(
             if record.id.index != tail.end.log_id.index + 1 {
                 return Err(unexpected());
             }
-            let is_taken = take(&mut tail, record).map_err(|error| {
+            let is_taken = take(&mut tail, record, all_ops).map_err(|error| {
                 Error::Refused(format!("entry {} of group {group}: {error}", record.id))
             })?;
             if !is_taken {
                 return Ok((tail.end != from).then_some(Tail { more: true, ..tail }));
+            } else if record.id.index == through {
+                return Ok(Some(Tail { more: true, ..tail }));
             }
         }
         tail.end.time_ms = tail.end.time_ms.max(complete_ms);
@@ -93,6 +124,7 @@ async fn fetch(
     cluster: &Cluster,
     (archive, group): (u64, GroupId),
     after: LogId,
+    large_bytes_max: usize,
     timeout: Duration,
 ) -> Result<Option<(Vec<Record>, u64)>> {
     let call = |offset, any_replica| Call::Log { archive, group, after, offset, any_replica };
@@ -122,6 +154,8 @@ async fn fetch(
             return Ok(Some((records, complete_ms)));
         } else if records.is_empty() || start.len() > ENTRY_BYTES_MAX {
             return Err(unexpected());
+        } else if start.len() > large_bytes_max {
+            return Err(Error::Incomplete(format!("the next entry of group {group} is large")));
         }
         answer = cluster.call(&node, &call(start.len() as u64, true)).await?;
     }
@@ -129,7 +163,7 @@ async fn fetch(
 
 /// Adds the next record of the log to a tail, by the same sequence guard as a replica. Returns
 /// false, and does not move the tail, if the group is refilled from there on.
-fn take(tail: &mut Tail, record: &Record) -> std::result::Result<bool, DecodeError> {
+fn take(tail: &mut Tail, record: &Record, all_ops: bool) -> std::result::Result<bool, DecodeError> {
     let Tail { end, entries, bytes, restoring, .. } = tail;
     *bytes += record.bytes();
     match record.kind {
@@ -147,7 +181,9 @@ fn take(tail: &mut Tail, record: &Record) -> std::result::Result<bool, DecodeErr
                 restoring.extend(steps.map(|loading| (entry.header.clock.ms(), loading)));
                 // The group's clock never falls, so no later entry has an earlier millisecond.
                 end.time_ms = end.time_ms.max(entry.header.clock.ms().saturating_sub(1));
-                entry.ops.retain(is_saved);
+                if !all_ops {
+                    entry.ops.retain(is_saved);
+                }
                 if !entry.ops.is_empty() {
                     entries.push((record.id.index, entry));
                 }
@@ -245,10 +281,32 @@ pub async fn move_holds(cluster: &Cluster, holds: Vec<(GroupId, Hold)>) {
     stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).count().await;
 }
 
+/// The groups that can have holds: all but the children of a split before its swap.
+fn holders(map: &ClusterMap) -> Vec<GroupId> {
+    let groups = map.groups.iter();
+    groups
+        .filter(|it| map.split_order(it.namespace).role != SplitRole::Staged)
+        .map(|it| it.id)
+        .collect()
+}
+
+/// Removes a follower's hold from a group. PD may drop the parent of a split at any time.
+async fn release_in(
+    cluster: &Cluster,
+    group: GroupId,
+    archive: u64,
+    dry_run: bool,
+) -> Result<Answer> {
+    match cluster.step(group, Step::Release { archive, dry_run }, LEADER_TIMEOUT).await {
+        Err(_) if cluster.map().group(group).is_none() => Ok(Answer::Gone),
+        answer => answer,
+    }
+}
+
 /// Whether any group has a hold of this follower.
 pub(crate) async fn is_held(cluster: &Cluster, archive: u64) -> Result<bool> {
-    let (map, step) = (cluster.map(), Step::Release { archive, dry_run: true });
-    let steps = map.groups.iter().map(|it| cluster.step(it.id, step.clone(), LEADER_TIMEOUT));
+    let groups = holders(&cluster.map());
+    let steps = groups.into_iter().map(|group| release_in(cluster, group, archive, true));
     let (mut answers, mut held) = (stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE), Ok(false));
     while let Some(answer) = answers.next().await {
         match answer {
@@ -262,14 +320,26 @@ pub(crate) async fn is_held(cluster: &Cluster, archive: u64) -> Result<bool> {
 
 /// Removes a follower's holds from all groups. Returns how many groups had one.
 pub async fn release(cluster: &Cluster, archive: u64, dry_run: bool) -> Result<usize> {
-    let map = cluster.map();
-    let steps = map
-        .groups
-        .iter()
-        .map(|it| cluster.step(it.id, Step::Release { archive, dry_run }, LEADER_TIMEOUT));
-    let answers: Vec<Answer> =
-        stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).try_collect().await?;
-    Ok(answers.iter().filter(|answer| **answer == Answer::Done).count())
+    let (mut asked, mut released) = (BTreeSet::new(), 0);
+    for _ in 0..RELEASE_ROUNDS_MAX {
+        let map = cluster.map();
+        let mut groups = holders(&map);
+        groups.retain(|group| asked.insert(*group));
+        if groups.is_empty() {
+            // The children of a frozen parent inherit its earlier holds if the swap follows.
+            let mut roles = map.namespaces.iter().map(|it| map.split_order(it.id).role);
+            if !roles.any(|role| matches!(role, SplitRole::Pausing(_))) {
+                return Ok(released);
+            }
+            tokio::time::sleep(SWAP_PAUSE).await;
+        }
+        let steps = groups.into_iter().map(|group| release_in(cluster, group, archive, dry_run));
+        let answers: Vec<Answer> =
+            stream::iter(steps).buffer_unordered(GROUPS_AT_ONCE).try_collect().await?;
+        released += answers.iter().filter(|answer| **answer == Answer::Done).count();
+        cluster.refresh().await;
+    }
+    Err(Error::Unreachable("a namespace is paused for its split: repeat the command".to_owned()))
 }
 
 /// Logs the failures that a follower retries, at a limited rate.
@@ -306,7 +376,8 @@ mod tests {
         for (index, entry) in (1..).zip(entries) {
             let kind = if entry.is_some() { RecordKind::Normal } else { RecordKind::Blank };
             let payload = entry.map(Entry::encode).unwrap_or_default();
-            take(&mut tail, &Record { id: LogId { term: 1, index }, kind, payload }).unwrap();
+            take(&mut tail, &Record { id: LogId { term: 1, index }, kind, payload }, false)
+                .unwrap();
         }
         let kept: Vec<_> = tail.entries.iter().map(|(index, it)| (*index, it.ops.len())).collect();
         assert_eq!((kept, tail.end.log_id.index), (vec![(2, 1), (5, 1)], 5));

@@ -94,6 +94,9 @@ pub struct Namespace {
     pub max_bytes: Option<u64>,
     /// Its groups, in the order of their slots.
     pub groups: Vec<Snapshot>,
+    /// Its groups at the time that is restored, in the same order, if it was split since the base.
+    #[serde(skip)]
+    pub split_into: Vec<(GroupId, SlotRange)>,
 }
 
 /// The rewind that has replaced the rows of a [`Namespace`].
@@ -135,6 +138,30 @@ pub struct RowFile {
 }
 
 impl Namespace {
+    /// The groups that have its rows in a replay, in the order of their slots.
+    pub fn partitions(&self) -> Vec<(GroupId, SlotRange)> {
+        match self.split_into.is_empty() {
+            true => self.groups.iter().map(|it| (it.group, it.slots)).collect(),
+            false => self.split_into.clone(),
+        }
+    }
+
+    /// Those of its partitions that lie within the slots of a present or former group.
+    pub(crate) fn partitions_in(&self, slots: SlotRange) -> Vec<(GroupId, SlotRange)> {
+        self.partitions().into_iter().filter(|(_, own)| own.intersects(&slots)).collect()
+    }
+
+    /// Fails unless each slot is in exactly one of its partitions.
+    pub(crate) fn check_slots(&self) -> std::result::Result<(), String> {
+        let follow = |next: u16, (_, SlotRange { first, last }): (GroupId, SlotRange)| {
+            (first.0 == next && first <= last).then_some(last.0.saturating_add(1))
+        };
+        match self.partitions().into_iter().try_fold(0, follow) {
+            Some(SLOT_COUNT) => Ok(()),
+            _ => Err(format!("the groups of namespace {:?} do not cover its slots", self.name)),
+        }
+    }
+
     /// A warning if the copy was stale.
     pub fn stale_warning(&self) -> Option<String> {
         if let Some(BeforeRewind { incarnation, missing_groups }) = &self.before_rewind {
@@ -166,15 +193,7 @@ impl Manifest {
 
     pub(crate) fn decode(file: &[u8]) -> std::result::Result<Manifest, String> {
         let manifest: Manifest = file::from_json(file)?;
-        for Namespace { name, groups, .. } in &manifest.namespaces {
-            let follow = |next, it: &Snapshot| {
-                let SlotRange { first, last } = it.slots;
-                (first.0 == next && first <= last).then_some(last.0.saturating_add(1))
-            };
-            if groups.iter().try_fold(0, follow) != Some(SLOT_COUNT) {
-                return Err(format!("the groups of namespace {name:?} do not cover its slots"));
-            }
-        }
+        manifest.namespaces.iter().try_for_each(Namespace::check_slots)?;
         Ok(manifest)
     }
 

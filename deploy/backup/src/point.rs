@@ -1,12 +1,13 @@
 //! Chooses what a restore reads: a base, its namespaces, and the log up to a time.
 
-use crate::archive::{Base, Catalog, Chain, ChainState, StaleCause, StalePeriod};
+use crate::archive::{Base, CATALOG, Catalog, Chain, ChainState, StaleCause, StalePeriod};
 use crate::error::{Error, Result};
 use crate::manifest::{Manifest, Namespace};
 use crate::store::Store;
 use flotilla_base::time::format_time;
 use flotilla_topology::database::join_names;
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::slot::SlotRange;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -33,7 +34,7 @@ pub struct Point {
     pub current_ms: u64,
     /// The stale and abandoned periods of an archive that include the state.
     pub stale: Vec<StalePeriod>,
-    /// The namespaces, as the base has them.
+    /// The namespaces, as the base has them, and with the splits since.
     pub namespaces: Vec<Namespace>,
     /// The folder of the base.
     pub base: Store,
@@ -52,8 +53,43 @@ pub struct Log {
     pub store: Store,
     /// The numbers of the segments.
     pub segments: RangeInclusive<u64>,
-    /// The group of each chain, by the chain's id.
-    pub chains: BTreeMap<u64, GroupId>,
+    /// The chains to replay, by id.
+    pub chains: BTreeMap<u64, ReplayedChain>,
+}
+
+/// Where the entries of a chain belong.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct ReplayedChain {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The slots of the chain's group.
+    pub slots: SlotRange,
+    /// The index of the last entry that the base has; 0 for a group that a later split created.
+    pub after: u64,
+}
+
+/// Finds the chains of a namespace among those to replay, and gives it the groups that they end in.
+fn follow_chains(namespace: &mut Namespace, all: &[&Chain]) -> BTreeMap<u64, ReplayedChain> {
+    let parents = BTreeSet::from_iter(all.iter().filter_map(|it| it.descent).map(|it| it.parent));
+    let (mut replayed, mut partitions) = (BTreeMap::new(), Vec::new());
+    for chain in all.iter().filter(|it| it.namespace == namespace.name) {
+        let snapshot = namespace.groups.iter().find(|it| it.group == chain.group);
+        let (slots, after) = match (snapshot, chain.descent) {
+            (Some(snapshot), _) => (snapshot.slots, snapshot.position.index),
+            (None, Some(descent)) => (descent.slots, 0),
+            (None, None) => continue,
+        };
+        replayed.insert(chain.id, ReplayedChain { namespace: namespace.id, slots, after });
+        if !parents.contains(&chain.id) {
+            partitions.push((chain.group, slots));
+        }
+    }
+    if partitions.len() < replayed.len() {
+        partitions.sort_by_key(|(_, slots)| slots.first);
+        (namespace.split_into, namespace.colocated) = (partitions, false);
+    }
+    replayed
 }
 
 impl Point {
@@ -99,14 +135,23 @@ impl Source {
         match self {
             Source::Backup(manifest) => of_backup(manifest, store, names, at_ms),
             Source::Archive(catalog) => {
+                let is_latest = at_ms.is_none();
                 let Choice { base, chains, at_ms, mut warnings } = choose(catalog, names, at_ms)?;
                 let chosen: BTreeSet<&str> = chains.iter().map(|it| &*it.namespace).collect();
                 let mut namespaces = base.manifest(store).await?.namespaces;
                 namespaces.retain(|namespace| chosen.contains(&*namespace.name));
+                let (all, mut replayed) = (catalog.replayed_chains(base, at_ms), BTreeMap::new());
+                for namespace in &mut namespaces {
+                    replayed.extend(follow_chains(namespace, &all));
+                    namespace.check_slots().map_err(|why| store.damaged(CATALOG, why))?;
+                    if is_latest {
+                        warnings.extend(earlier_namesake((store, catalog), base, namespace).await);
+                    }
+                }
                 let log = Log {
                     store: store.clone(),
                     segments: base.first_segment..=catalog.last_segment,
-                    chains: chains.iter().map(|chain| (chain.id, chain.group)).collect(),
+                    chains: replayed,
                 };
                 let is_partial = names.is_empty() && !missing_from(catalog, base, at_ms).is_empty();
                 let (id, base) = (catalog.id, Base::folder(store, base.id));
@@ -246,7 +291,6 @@ fn choose<'c>(catalog: &'c Catalog, names: &[String], at: Option<u64>) -> Result
     if at.is_none() {
         let is_chosen = |name: &str| chains.iter().any(|chain| chain.namespace == name);
         for (name, end_ms) in ends.into_iter().filter(|(name, _)| is_chosen(name)) {
-            warnings.extend(earlier_namesake(catalog, base, name));
             if end_ms > at_ms.saturating_add(LATER_MS) {
                 warnings.insert(format!(
                     "namespace `{name}` has later data, up to {}, but another one ends at {until}: \
@@ -283,12 +327,24 @@ fn missing_from(catalog: &Catalog, base: &Base, at_ms: u64) -> Vec<String> {
 }
 
 /// A warning if the archive also has a dropped namespace with the name of one in this base.
-fn earlier_namesake(catalog: &Catalog, base: &Base, name: &str) -> Option<String> {
+async fn earlier_namesake(
+    (store, catalog): (&Store, &Catalog),
+    base: &Base,
+    namespace: &Namespace,
+) -> Option<String> {
+    let name = namespace.name.as_str();
     let first_group = |base: &Base| {
         catalog.chains_of(base).filter(|it| it.namespace == name).map(|it| it.group).min()
     };
-    let group = first_group(base)?;
-    let earlier = catalog.bases.iter().rfind(|it| first_group(it).is_some_and(|it| it < group))?;
+    let mut earlier = base;
+    // After a gap across a split, the same namespace has other groups too.
+    loop {
+        let group = first_group(earlier)?;
+        earlier = catalog.bases.iter().rfind(|it| first_group(it).is_some_and(|it| it < group))?;
+        if !earlier.has_namespace(store, namespace.id).await {
+            break;
+        }
+    }
     let end = format_time(*catalog.ends_of(earlier).get(name)?);
     Some(format!(
         "namespace `{name}` was dropped and created again, and this is the new one: restore the \
@@ -301,7 +357,7 @@ mod tests {
     use super::*;
     use flotilla_group::messages::backup::Position;
     use flotilla_topology::api::ClusterMap;
-    use flotilla_topology::ids::ClusterId;
+    use flotilla_topology::ids::{ClusterId, GroupId};
 
     /// `a` has a gap from 200 to 300 and ends at 500; `b` is dropped at 400; `c` starts at 450.
     fn catalog() -> Catalog {

@@ -3,6 +3,8 @@
 //! [`Replay::to`] does all of it, in a temporary directory. An export instead keeps a store with
 //! [`Replay::open`], and adds to it with [`Replay::commit`].
 
+mod splits;
+
 use crate::archive::Segment;
 use crate::error::{Error, Result, blocking};
 use crate::inspect::READS_AT_ONCE;
@@ -19,7 +21,6 @@ use rocksdb::{
     DB, DBCompressionType, DBRecoveryMode, IteratorMode, Options, ReadOptions, WriteBatch,
     WriteOptions,
 };
-use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -65,6 +66,11 @@ fn add(batch: &mut WriteBatch, group: GroupId, op: RowOp) {
     }
 }
 
+/// The operation that deletes all rows of a group.
+pub fn delete_all() -> RowOp {
+    RowOp::DeleteRange { from: Bytes::new(), to: Bytes::from_static(&[0xFF]) }
+}
+
 fn unusable(dir: &Path, error: &dyn std::fmt::Display) -> Error {
     Error::Storage(format!("cannot use {} for a copy of the rows: {error}", dir.display()))
 }
@@ -106,8 +112,8 @@ impl Replay {
             replay.apply_log(point, log, &report).await?;
         }
         for namespace in &point.namespaces {
-            for snapshot in &namespace.groups {
-                let (replay, group) = (replay.clone(), snapshot.group);
+            for (group, _) in namespace.partitions() {
+                let replay = replay.clone();
                 blocking(move || replay.finish_large_writes(group)).await?;
             }
         }
@@ -116,18 +122,21 @@ impl Replay {
 
     /// Loads the base of a point. Returns the number of its files.
     pub async fn load_base(&self, point: &Point, report: Report<'_>) -> Result<u64> {
-        let snapshots = point.namespaces.iter().flat_map(|namespace| &namespace.groups);
-        let files: Vec<_> =
-            snapshots.flat_map(|it| it.files.iter().map(move |file| (it.group, file))).collect();
+        let mut files = Vec::new();
+        for namespace in &point.namespaces {
+            for snapshot in &namespace.groups {
+                files.extend(snapshot.files.iter().map(|file| (namespace, snapshot.slots, file)));
+            }
+        }
         let (mut done, total) = (0, files.len() as u64);
-        let reads = files
-            .into_iter()
-            .map(|(group, file)| async move { (group, file.read(&point.base).await) });
+        let reads = files.into_iter().map(|(namespace, slots, file)| async move {
+            (namespace.partitions_in(slots), file.read(&point.base).await)
+        });
         let mut reads = stream::iter(reads).buffered(READS_AT_ONCE);
-        while let Some((group, rows)) = reads.next().await {
+        while let Some((groups, rows)) = reads.next().await {
             let ops = rows?.into_iter().map(|(key, value)| RowOp::Put { key, value, parts: 0 });
             let replay = self.clone();
-            blocking(move || replay.apply(group, ops)).await?;
+            blocking(move || replay.distribute(&groups, ops)).await?;
             done += 1;
             report(Phase::Reading, done, Some(total));
         }
@@ -135,16 +144,16 @@ impl Replay {
     }
 
     async fn apply_log(&self, point: &Point, log: &Log, report: Report<'_>) -> Result<()> {
-        let snapshots = point.namespaces.iter().flat_map(|namespace| &namespace.groups);
-        let mut applied: BTreeMap<_, _> =
-            snapshots.map(|it| (it.group, it.position.index)).collect();
+        let mut chains = log.chains.clone();
         let reads = log.segments.clone().map(|number| Segment::read(&log.store, point.id, number));
         let mut reads = stream::iter(reads).buffered(READS_AT_ONCE).enumerate();
         while let Some((count, segment)) = reads.next().await {
             let Segment { complete_ms, parts, .. } = segment?;
             for part in parts {
-                let Some(&group) = log.chains.get(&part.chain) else { continue };
-                let Some(applied) = applied.get_mut(&group) else { continue };
+                let Some(chain) = chains.get_mut(&part.chain) else { continue };
+                let namespace = point.namespaces.iter().find(|it| it.id == chain.namespace);
+                let Some(namespace) = namespace else { continue };
+                let (groups, applied) = (namespace.partitions_in(chain.slots), &mut chain.after);
                 let mut ops = Vec::new();
                 for (index, entry) in part.entries {
                     if entry.header.clock.ms() > point.at_ms {
@@ -156,7 +165,7 @@ impl Replay {
                     }
                 }
                 let replay = self.clone();
-                blocking(move || replay.apply(group, ops)).await?;
+                blocking(move || replay.distribute(&groups, ops)).await?;
             }
             report(Phase::Reading, count as u64 + 1, None);
             if complete_ms > point.at_ms {
@@ -171,6 +180,10 @@ impl Replay {
     pub fn apply(&self, group: GroupId, ops: impl IntoIterator<Item = RowOp>) -> Result<()> {
         let mut batch = WriteBatch::default();
         ops.into_iter().for_each(|op| add(&mut batch, group, op));
+        self.write(batch)
+    }
+
+    fn write(&self, batch: WriteBatch) -> Result<()> {
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.0.db.write_opt(batch, &options).map_err(|error| self.failed(&error))

@@ -8,14 +8,14 @@
 
 pub(crate) mod kept;
 
-use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, groups_of, unexpected};
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, groups_of, replaced, unexpected};
 use crate::error::{Error, Result};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Answer, Call, Position};
 use flotilla_model::view::Row;
-use flotilla_topology::api::{GroupInfo, NamespaceInfo};
+use flotilla_topology::api::{ClusterMap, GroupInfo, NamespaceInfo};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Answer::{No, Warn};
@@ -145,12 +145,16 @@ pub async fn available<'n>(
 
 /// Takes and releases a snapshot of each group.
 async fn probe(cluster: &Cluster, namespace: &NamespaceInfo, timeout: Duration) -> Result<()> {
-    let (session, map) = (rand::random(), cluster.map());
-    for info in groups_of(&map, namespace) {
-        let (node, _) = open(cluster, (session, info.id), timeout).await?;
-        // If this fails, the node releases the snapshot by itself.
-        let _ = cluster.call(&node, &Call::Close { session, group: info.id }).await;
-    }
+    let (session, map) = (rand::random::<u64>(), cluster.map());
+    let attempt = async |map: &ClusterMap, _: &[&NamespaceInfo]| -> Result<()> {
+        for info in groups_of(map, namespace) {
+            let (node, _) = open(cluster, (session, info.id), timeout).await?;
+            // If this fails, the node releases the snapshot by itself.
+            let _ = cluster.call(&node, &Call::Close { session, group: info.id }).await;
+        }
+        Ok(())
+    };
+    cluster.across_splits((map.as_ref(), std::slice::from_ref(&namespace)), attempt).await?;
     check_whole(cluster, namespace)
 }
 
@@ -192,6 +196,10 @@ pub async fn copy_all<T>(
     // A snapshot may have waited for its node, and that may have returned with other data.
     cluster.check_not_replaced().await?;
     for namespace in namespaces {
+        // Nodes delete the old groups of a split without regard to open snapshots.
+        if cluster.was_split(namespace) {
+            return Err(in_namespace(namespace, replaced()));
+        }
         let condition = cluster.condition(namespace);
         if [Defect::LostState, Defect::Suspect, Defect::Incomplete]
             .iter()

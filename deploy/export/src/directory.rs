@@ -17,7 +17,7 @@ use flotilla_backup::{Error, Result, cluster, from_json_of, to_json};
 use flotilla_base::files;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
-use flotilla_topology::ids::{ClusterId, NamespaceId};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{DirBuilder, File, TryLockError};
@@ -64,6 +64,9 @@ pub struct Export {
     pub namespace: NamespaceId,
     /// Its name.
     pub namespace_name: String,
+    /// The groups that may have keys in the records. Releases before 0.5.0 do not list them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub groups: BTreeSet<GroupId>,
 }
 
 /// Turns an I/O error into one that names the file.
@@ -126,6 +129,7 @@ impl Export {
             directories: map.directories.values().copied().collect(),
             namespace: cluster::select(map, std::slice::from_ref(&name))?[0].id,
             namespace_name: name,
+            groups: BTreeSet::new(),
         };
         Ok((export, false))
     }

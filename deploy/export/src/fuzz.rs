@@ -23,6 +23,7 @@ pub fn targets() -> Vec<Target> {
         directories: [3, 1 << 50].into(),
         namespace: NamespaceId(1),
         namespace_name: "default".into(),
+        groups: [GroupId(2)].into(),
     };
     let groups = [(GroupId(2), Cursor::new(SlotRange::ALL, Default::default(), 5))].into();
     let state = State { format: VERSION, last_seq: 900, groups, ..State::default() };

@@ -100,7 +100,10 @@ pub async fn export(cluster: &Cluster, request: &Request, report: Report<'_>) ->
     let rows = Replay::new(request.dir())?;
     // Before the snapshots: a source that catches up later does not complete them.
     let stale_ms = snapshots::current_through_ms(cluster, &namespaces).await?;
-    let databases = copy(cluster, (&map, &namespaces), &rows, report).await?;
+    let attempt = async |map: &ClusterMap, namespaces: &[&NamespaceInfo]| {
+        copy(cluster, (map, namespaces), &rows, report).await
+    };
+    let databases = cluster.across_splits((map.as_ref(), namespaces.as_slice()), attempt).await?;
     crate::run::check_incarnation(cluster, &map).await?;
     for database in &databases {
         for &(group, _) in &database.groups {

@@ -11,15 +11,16 @@
 //!
 //! Compaction also frees the copies of strings that expired under the `local` policy.
 
+mod splits;
+
 use crate::directory::{Directory, Export, Request};
 use crate::format::Format;
 use crate::output::{Activity, Cursor, Output, State};
-use bytes::Bytes;
-use flotilla_backup::cluster::{Cluster, LEADER_TIMEOUT, groups_of};
+use flotilla_backup::cluster::{Cluster, LEADER_TIMEOUT, RESTARTS_MAX, groups_of, is_retired};
 use flotilla_backup::log::{self, GROUP_TIMEOUT, POLLS_AT_ONCE, Warnings};
-use flotilla_backup::replay::Replay;
+use flotilla_backup::replay::{Replay, delete_all};
 use flotilla_backup::snapshots::{self, Reader};
-use flotilla_backup::{Error, Phase, Report, Result, blocking, format_time};
+use flotilla_backup::{Error, Phase, Report, Result, blocking, format_time, lineage};
 use flotilla_base::clock::wall_ms;
 use flotilla_group::messages::backup::Hold;
 use flotilla_model::entry::RowOp;
@@ -274,8 +275,15 @@ impl Exporter<'_> {
                 }
             }
             let groups: Vec<GroupId> = self.state.groups.keys().copied().collect();
-            let more = !self.round(&groups).await?.is_empty();
             if stopping {
+                self.cluster.refresh().await;
+            }
+            let mut unfinished = self.round(&groups).await?;
+            let more = !unfinished.is_empty();
+            if stopping {
+                // The last writes may be in the children that this round has moved to.
+                unfinished.retain(|group| !groups.contains(group));
+                self.round(&unfinished).await?;
                 return Ok(true);
             }
             self.move_holds().await;
@@ -289,17 +297,19 @@ impl Exporter<'_> {
         }
     }
 
-    /// The namespace's groups that have no cursor. Fails if the map is of other data.
-    fn missing_groups(&mut self) -> Result<Vec<GroupId>> {
-        let map = self.cluster.map();
-        let namespace = self.export.namespace_in(&map, Path::new(&self.dir.path))?;
+    /// The namespace's groups that have no cursor, and no parent with one. Fails if the map is of
+    /// other data.
+    fn missing_groups(&mut self, map: &ClusterMap) -> Result<Vec<GroupId>> {
+        let namespace = self.export.namespace_in(map, Path::new(&self.dir.path))?;
         let directories = map.directories.values().copied().collect();
         if !map.directories.is_empty() && self.export.directories != directories {
             self.export.directories = directories;
             self.dir.save(&self.export)?;
         }
-        let groups = groups_of(&map, namespace).into_iter().map(|group| group.id);
-        Ok(groups.filter(|group| !self.state.groups.contains_key(group)).collect())
+        let (mut groups, cursors) = (groups_of(map, namespace), &self.state.groups);
+        groups.retain(|group| !cursors.contains_key(&group.id));
+        groups.retain(|group| !cursors.values().any(|it| it.slots.intersects(&group.slots)));
+        Ok(groups.iter().map(|group| group.id).collect())
     }
 
     /// Records the namespace's history. A rewind needs no more, because the log shows it as a gap.
@@ -321,22 +331,38 @@ impl Exporter<'_> {
         self.note_history().await?;
         let age = Duration::from_millis(wall_ms().saturating_sub(self.state.compacted_ms));
         self.compact |= self.options.compact_every.is_some_and(|every| age >= every);
-        if self.missing_groups()?.is_empty() && !self.compact {
+        if self.missing_groups(&self.cluster.map())?.is_empty() && !self.compact {
             return Ok(());
         }
         // A gap may mean that another node or cluster now has the same address.
         self.cluster.refresh().await;
-        self.missing_groups()?;
+        let mut restarts = 0;
+        loop {
+            let map = self.cluster.map();
+            let namespace = self.export.namespace_in(&map, Path::new(&self.dir.path))?;
+            match Box::pin(self.snapshot(&map)).await {
+                Err(Error::Unreachable(_) | Error::Refused(_))
+                    if restarts < RESTARTS_MAX && self.cluster.was_split(namespace) =>
+                {
+                    restarts += 1;
+                }
+                taken => return taken,
+            }
+        }
+    }
+
+    /// Takes a snapshot of the groups of this map that need one.
+    async fn snapshot(&mut self, map: &ClusterMap) -> Result<()> {
         let compact = self.compact;
         // This also stores that `Output::open` has dropped the cursors.
         self.update(move |state| state.groups.retain(|_, _| !compact)).await?;
-        let missing = self.missing_groups()?;
+        let (missing, former) = (self.missing_groups(map)?, self.note_groups(map)?);
         if self.state.follows {
             self.create_holds(&missing).await?;
         }
-        let (map, rows, report) = (self.cluster.map(), self.rows.clone(), self.report);
-        let namespace = self.export.namespace_in(&map, Path::new(&self.dir.path))?;
-        let groups = groups_of(&map, namespace).into_iter().filter(|it| missing.contains(&it.id));
+        let (rows, report) = (self.rows.clone(), self.report);
+        let namespace = self.export.namespace_in(map, Path::new(&self.dir.path))?;
+        let groups = groups_of(map, namespace).into_iter().filter(|it| missing.contains(&it.id));
         let groups: Vec<_> = groups.map(|group| (namespace, group)).collect();
         let load = async |group: &GroupInfo, reader: Reader<'_>| load(&rows, group, reader).await;
         let session = (rand::random(), &groups[..]);
@@ -351,10 +377,13 @@ impl Exporter<'_> {
                 report(Phase::Exporting, records(), None);
             }
         };
+        let cleared = former.clone();
+        let write = move |output: &mut Output| output.snapshot(loaded, &cleared, compact);
         tokio::select! {
-            written = self.with_output(move |output| output.snapshot(loaded, compact)) => written?,
+            written = self.with_output(write) => written?,
             () = keep_reporting => {}
         }
+        self.forget_groups(&former)?;
         tracing::info!(groups = missing.len(), records = records(), "a snapshot is complete");
         (self.compact, self.holds_moved) = (false, None);
         Ok(())
@@ -368,7 +397,9 @@ impl Exporter<'_> {
     async fn create_holds(&mut self, groups: &[GroupId]) -> Result<()> {
         let held = log::hold(self.cluster, groups, &self.new_hold(), LEADER_TIMEOUT).await;
         let Some(error) = held.into_iter().find_map(Result::err) else { return Ok(()) };
-        if matches!(error, Error::Refused(_)) && self.state.groups.is_empty() {
+        let map = self.cluster.map();
+        let all_exist = groups.iter().all(|group| map.group(*group).is_some());
+        if matches!(error, Error::Refused(_)) && all_exist && self.state.groups.is_empty() {
             self.update(|state| state.follows = false).await?;
             // If this fails, the status reports the holds as late.
             let _ = log::release(self.cluster, self.export.id, false).await;
@@ -382,28 +413,25 @@ impl Exporter<'_> {
         let timeout = if follow { GROUP_TIMEOUT } else { LEADER_TIMEOUT };
         let (mut unfinished, mut tails, mut bytes) = (Vec::new(), Vec::new(), 0);
         let cursors: Vec<_> = groups.iter().map(|it| (*it, self.state.groups[it])).collect();
-        let polls = cursors.into_iter().map(|(group, cursor)| async move {
-            (group, cursor, log::poll(cluster, (id, group), cursor.position(), timeout).await)
+        let (map, mut ended) = (cluster.map(), Vec::new());
+        let lives = map.namespace(self.export.namespace).is_some();
+        let polls = cursors.into_iter().map(|(group, cursor)| {
+            // The parent of a split is deleted early if the export's hold was released.
+            let is_lost = lives && map.group(group).is_none();
+            let poll = log::poll(cluster, (id, group), cursor.position(), timeout);
+            async move { (group, if is_lost { Ok(None) } else { poll.await }) }
         });
         let mut polls = stream::iter(polls).buffer_unordered(POLLS_AT_ONCE);
-        while let Some((group, cursor, polled)) = polls.next().await {
+        while let Some((group, polled)) = polls.next().await {
             match polled {
                 Ok(Some(tail)) => {
                     unfinished.extend(tail.more.then_some(group));
+                    ended.extend((!tail.more && is_retired(&map, group)).then_some(group));
                     bytes += tail.bytes;
                     tails.push((group, tail));
                 }
                 Ok(None) => {
-                    tracing::error!(
-                        %group, since = format_time(cursor.complete_ms),
-                        "gap: no replica has the next log entry any more, or the group is being \
-                         refilled; taking a new snapshot"
-                    );
-                    self.update(move |state| {
-                        state.groups.remove(&group);
-                        state.gaps += 1;
-                    })
-                    .await?;
+                    self.record_gap(group).await?;
                     unfinished.push(group);
                 }
                 Err(error) if follow => self.warnings.retrying(&error),
@@ -416,7 +444,24 @@ impl Exporter<'_> {
             }
         }
         self.with_output(|output| output.changes(tails)).await?;
+        for parent in ended {
+            unfinished.extend(self.move_to_children((map.as_ref(), parent), timeout).await?);
+        }
         Ok(unfinished)
+    }
+
+    /// Drops the cursor of a group, so that its slots get a new snapshot.
+    async fn record_gap(&mut self, group: GroupId) -> Result<()> {
+        tracing::error!(
+            %group, since = format_time(self.state.groups[&group].complete_ms),
+            "gap: no replica has the next log entry any more, or the group is being refilled; \
+             taking a new snapshot"
+        );
+        self.update(move |state| {
+            state.groups.remove(&group);
+            state.gaps += 1;
+        })
+        .await
     }
 
     /// Lets the groups purge what is exported, and reports the lag to them.
@@ -430,11 +475,14 @@ impl Exporter<'_> {
             (*group, Hold { index, complete_ms, needs_base: false, ..self.new_hold() })
         });
         log::move_holds(self.cluster, holds.collect()).await;
+        let reads = Vec::from_iter(self.state.groups.keys().copied());
+        lineage::release_parents(self.cluster, self.export.id, &reads).await;
         self.holds_moved = Some(Instant::now());
     }
 
     fn summary(&mut self, first_seq: u64, stale_ms: Option<u64>) -> Summary {
-        let is_whole = self.missing_groups().is_ok_and(|missing| missing.is_empty());
+        let is_whole =
+            self.missing_groups(&self.cluster.map()).is_ok_and(|missing| missing.is_empty());
         let times_ms = self.state.groups.values().map(|cursor| cursor.complete_ms);
         let complete_ms = times_ms.chain(stale_ms).min().filter(|ms| *ms > 0);
         Summary {
@@ -458,7 +506,7 @@ pub(crate) async fn load(
     group: &GroupInfo,
     mut reader: Reader<'_>,
 ) -> Result<Cursor> {
-    let mut ops = vec![RowOp::DeleteRange { from: Bytes::new(), to: Bytes::from_static(&[0xFF]) }];
+    let mut ops = vec![delete_all()];
     loop {
         let (rows, id) = (rows.clone(), group.id);
         blocking(move || rows.apply(id, ops)).await?;

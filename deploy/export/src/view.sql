@@ -26,7 +26,8 @@ WITH latest AS MATERIALIZED (
     SELECT k.* REPLACE (if(e.seq > k.seq, e.expires_ms, k.expires_ms) AS expires_ms)
     FROM (FROM latest WHERE op = 'set') k
     JOIN (FROM latest WHERE op = 'clear') c ON c.group_id = k.group_id AND c.seq < k.seq
-    LEFT JOIN (FROM latest WHERE op = 'expire') e ON e.key_bytes = k.key_bytes
+    LEFT JOIN (FROM latest WHERE op = 'expire') e
+        ON e.group_id = k.group_id AND e.key_bytes = k.key_bytes
 ), patches AS (
     SELECT key_bytes, value_bytes, TRY_CAST(element AS BIGINT) AS start,
         start + octet_length(value_bytes) AS stop

@@ -1,6 +1,6 @@
 //! The sizes and loads of groups in `flotilla status`.
 
-use flotilla_topology::api::Status;
+use flotilla_topology::api::{SplitRole, Status};
 use flotilla_topology::database::database_number;
 use flotilla_topology::units::format_size;
 use std::cmp::Reverse;
@@ -21,7 +21,7 @@ pub fn lines(status: &Status, all: bool) -> Vec<String> {
     let loads: BTreeMap<_, _> = status.facts.groups.iter().map(|it| (it.group, it)).collect();
     let mut lines = Vec::new();
     for group in map.groups.iter().filter(|group| all || top.contains(&group.id)) {
-        let namespace = map.namespace(group.namespace);
+        let namespace = map.owner_of(group);
         let namespace = namespace.map_or("?", |it| it.spec.name.as_str());
         let figures = match loads.get(&group.id) {
             Some(it) => format!("{}, {} commands/s", format_size(it.bytes), it.commands_per_second),
@@ -31,7 +31,12 @@ pub fn lines(status: &Status, all: bool) -> Vec<String> {
         let nodes = nodes.join(", ");
         let is_numbered = database_number(namespace).is_some_and(|number| number > 0);
         let kind = if is_numbered { "database" } else { "namespace" };
-        lines.push(format!("group {} ({kind} {namespace}): {figures}, on {nodes}", group.id));
+        let role = match map.split_order(group.namespace).role {
+            SplitRole::Staged => ", being filled by a split",
+            SplitRole::Retired => ", replaced by a split",
+            SplitRole::Serving | SplitRole::Copying | SplitRole::Pausing(_) => "",
+        };
+        lines.push(format!("group {} ({kind} {namespace}{role}): {figures}, on {nodes}", group.id));
     }
     if lines.len() < used.len() {
         lines.push(format!("--groups lists all {} groups", map.groups.len()));

@@ -26,7 +26,7 @@ const CHANGE_ONE: [(&str, &[&str]); 4] = [
     ("link", &["pause", "resume", "rewind", "merge", "fence", "return", "add", "remove"]),
     ("member", &["drain", "replace", "remove", "force-recover"]),
     ("operations", &["resume", "transfer-leader"]),
-    ("namespace", &["create", "alter", "sync", "drop"]),
+    ("namespace", &["create", "alter", "split", "sync", "end-loading", "drop"]),
 ];
 
 /// Words after a command which say that it is meant for other clusters than the one that reports.

@@ -6,8 +6,10 @@
 use crate::admin::find::{self, ClusterArgs};
 use crate::admin::home;
 use crate::admin::namespace_everywhere;
+use crate::admin::namespace_loading;
 use crate::admin::namespace_logs;
 use crate::admin::namespace_size;
+use crate::admin::namespace_split;
 use crate::admin::operations::{Submission, submit};
 use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
@@ -48,9 +50,18 @@ enum Command {
     /// Create a namespace. Safe to repeat with the same settings.
     #[command(mut_arg("dry_run", |arg| arg.help("Not supported: `namespace drop` undoes this")))]
     Create(CreateArgs),
+    /// Let a copy that was created with --from-peers serve before it is whole, because its peers
+    /// are lost. Without --yes, only prints what that means.
+    EndLoading(namespace_loading::EndLoadingArgs),
     /// Change the replica count, the placement or the size limit of a namespace. Returns when its
     /// groups match.
     Alter(AlterArgs),
+    /// Give an unsynced namespace more partitions while it serves. Cannot be undone. Without --yes,
+    /// only prints the plan.
+    ///
+    /// It copies the data to new groups, pauses the namespace's clients for about a second, and
+    /// returns when the new groups serve. Repeat it to resume.
+    Split(namespace_split::SplitArgs),
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
@@ -127,6 +138,10 @@ struct CreateArgs {
     /// Replicate the namespace with the other clusters from the start.
     #[arg(long)]
     synced: bool,
+    /// Answer -LOADING until the linked clusters have filled this copy, and take their
+    /// notify-keyspace-events. Implies --synced.
+    #[arg(long, conflicts_with = "all_clusters")]
+    from_peers: bool,
     /// Let only this cluster accept writes. Implies --synced. Create the namespace like this in
     /// every cluster, or pass --all-clusters.
     #[arg(long, value_name = "CLUSTER")]
@@ -167,6 +182,9 @@ struct AlterArgs {
         "replicas", "datacenters", "all_datacenters", "leader_datacenter", "any_leader_datacenter",
     ])]
     max_size: Option<MaxSize>,
+    /// Accepted only so that the error can name `namespace split`.
+    #[arg(long, group = "setting", hide = true)]
+    partitions: Option<u32>,
     #[command(flatten)]
     submission: Submission,
 }
@@ -245,7 +263,9 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
+        Command::EndLoading(args) => namespace_loading::end(&args),
         Command::Alter(args) => alter(args),
+        Command::Split(args) => namespace_split::run(&args),
         Command::Drop(args) => drop_it(args),
         Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
         Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
@@ -281,6 +301,13 @@ fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
 }
 
 fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
+    if let Some(partitions) = args.partitions {
+        return Err(Exit::usage(format!(
+            "`namespace alter` does not change the partition count: run `flotilla namespace split \
+             {} --partitions {partitions}` (see docs/operate/growing.md)",
+            args.name
+        )));
+    }
     if let Some(max_size) = args.max_size {
         return namespace_size::alter(&args.submission, &args.name, max_size);
     }
@@ -318,6 +345,7 @@ impl CreateArgs {
             ExpirationPolicy::Local => Expiration::Local,
         };
         options.size_limit = self.max_size.map_or(Ok(None), MaxSize::limit).map_err(Exit::usage)?;
+        options.from_peers = self.from_peers;
         Ok(options)
     }
 }
@@ -330,7 +358,11 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
         )));
     }
-    let spec = NamespaceSpec { name, partitions, replicas, synced };
+    let next = match options.from_peers {
+        true => Some(serve::block_on(namespace_loading::check_sources(&operator, &name))?),
+        false => None,
+    };
+    let spec = NamespaceSpec { name, partitions, replicas, synced: synced || options.from_peers };
     // A PD of release 0.1.0 knows only the first request.
     let request = match home.clone() {
         Some(home) => PdRequest::CreateHomeNamespace { spec, options, home },
@@ -345,7 +377,9 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let (pds, hints) = operator.find(None)?;
     let answer = serve::block_on(pds.call(request));
     println!("{}", created(answer.map_err(|error| hints.complete_error(error))?, options)?);
-    if let Some(home) = home {
+    if let Some(next) = next {
+        println!("{}", hints.complete(next));
+    } else if let Some(home) = home {
         println!("`{home}` accepts writes once every linked cluster has the namespace");
     }
     Ok(ExitCode::SUCCESS)
@@ -419,10 +453,12 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     if args.json {
         let of = |status: &&Status| {
             let (map, homes) = (&status.map, status.homes());
+            let mut placement = map.placement.namespaces.clone();
+            placement.retain(|name, _| map.namespace_named(name).is_none_or(|it| !it.is_staging()));
             serde_json::json!({
                 "cluster": map.name,
-                "namespaces": map.namespaces,
-                "placement": map.placement.namespaces,
+                "namespaces": Vec::from_iter(map.served_namespaces()),
+                "placement": placement,
                 "homes": homes,
                 "sizes": namespace_size::of(status),
             })
@@ -439,13 +475,14 @@ fn table(all: &[&Status]) -> String {
     let head = ["cluster", "namespace", "groups", "replicas", "sync", "size", "limit", "options"];
     let mut rows = vec![head.map(str::to_owned)];
     for status in all {
-        for (namespace, size) in status.map.namespaces.iter().zip(namespace_size::of(status)) {
+        for (namespace, size) in status.map.served_namespaces().zip(namespace_size::of(status)) {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
             let options = options_in_words(namespace).into_iter();
             let home = status.map.home_of(namespace.id).map(|home| format!("home {}", home.name));
             let options = options.chain(home).chain(placement_in_words(&status.map, name));
+            let options = options.chain(namespace_split::in_words(&status.map, namespace));
             let options = Vec::from_iter(options).join(", ");
             let (cluster, [size, limit]) = (status.map.name.clone(), namespace_size::cells(&size));
             rows.push([cluster, name.clone(), groups, replicas, sync, size, limit, options]);
@@ -471,7 +508,8 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
     let settings = |info: &NamespaceInfo| {
         let NamespaceSpec { partitions, replicas, synced, .. } = info.spec;
         let synced = if synced { "synced" } else { "not synced" };
-        let words = [vec![synced.to_owned()], options_in_words(info)].concat().join(", ");
+        let split = Vec::from_iter(namespace_split::in_words(map, info));
+        let words = [vec![synced.to_owned()], options_in_words(info), split].concat().join(", ");
         let groups = counted(partitions as usize, "group");
         format!("{groups} of {}, {words}", counted(replicas as usize, "replica"))
     };
@@ -483,7 +521,8 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
         let noun = if run.len() == 1 { "namespace" } else { "namespaces" };
         format!("{noun} {names}: {}", settings(&run[0]))
     };
-    map.namespaces.chunk_by(alike).map(line).collect()
+    let served = Vec::from_iter(map.served_namespaces().cloned());
+    served.chunk_by(alike).map(line).collect()
 }
 
 fn options_in_words(namespace: &NamespaceInfo) -> Vec<String> {
@@ -492,7 +531,15 @@ fn options_in_words(namespace: &NamespaceInfo) -> Vec<String> {
     let NamespaceOptions { routing, expiration, .. } = namespace.options;
     let routed = (!routing.is_key()).then(|| format!("routed by {routing}"));
     let local = (!expiration.is_consistent()).then(|| format!("{expiration} expiration"));
-    colocated.into_iter().chain(mesh).map(str::to_owned).chain(routed).chain(local).collect()
+    let loading = namespace.options.from_peers.then_some("loading from peers");
+    colocated
+        .into_iter()
+        .chain(mesh)
+        .chain(loading)
+        .map(str::to_owned)
+        .chain(routed)
+        .chain(local)
+        .collect()
 }
 
 fn sync_in_words(namespace: &NamespaceInfo) -> &'static str {
@@ -524,10 +571,15 @@ mod tests {
             "publish jobs mesh --state s.json",
             "alter jobs --replicas 5 --datacenters a,b,c --leader-datacenter a --state s.json",
             "create jobs --home east --state s.json --cluster west",
+            "create jobs --from-peers --home east --cluster west",
+            "end-loading default 1 --yes --cluster west",
             "create jobs --max-size 50GiB --state s.json",
             "alter jobs --max-size 1.5tb --dry-run --json --state s.json",
             "alter jobs --max-size none --state s.json",
             "home jobs west --dry-run --json --state s.json",
+            "split jobs --partitions 4 --yes --force --json --state s.json --cluster east",
+            "split jobs --cancel --dry-run",
+            "alter jobs --partitions 4",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
         ] {
@@ -536,11 +588,14 @@ mod tests {
         for bad in [
             "sync",
             "sync jobs --pd-rpc h:1",
+            "create jobs --all-clusters --from-peers",
             "create jobs --all-clusters --cluster east",
             "sync --state s.json",
             "publish jobs everywhere --state s.json",
             "create ts --route-parts 2 --state s.json",
             "create ts --expiration lazy --state s.json",
+            "split jobs --yes",
+            "split jobs --partitions 4 --yes --dry-run",
             "unsync jobs --state s.json",
             "alter jobs --state s.json",
             "alter jobs --max-size 50 --state s.json",

@@ -34,7 +34,8 @@ impl<'a> Outlook<'a> {
         Outlook { own, peers: answers.statuses.into_values().filter(is_peer).collect() }
     }
 
-    fn regions(&self) -> Regions<'_> {
+    /// What the answers say together.
+    pub fn regions(&self) -> Regions<'_> {
         Regions::of(self.peers.iter().chain([self.own]))
     }
 
@@ -84,7 +85,7 @@ pub fn before_repair(config: &Config, state: Option<&PathBuf>) -> anyhow::Result
     };
     // The repair itself reports an unreadable map.
     let Ok(map) = read_map(&config.dir.join("map.json")) else { return Ok(Vec::new()) };
-    let hosted = map.namespaces.iter().filter(|info| {
+    let hosted = map.served_namespaces().filter(|info| {
         let groups = map.groups_of(info.id);
         groups.flat_map(|it| it.replicas.iter().chain(&it.former)).any(|it| it.node == config.name)
     });

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use flotilla_chaos::checkers::status_is_true::Health;
 use flotilla_chaos::scenario::{Machines, Separable};
 use flotilla_chaos::workload::StatusSource;
+use flotilla_topology::api::ClusterMap;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -97,15 +98,27 @@ impl Machines for Fleet {
     fn rejoin<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move { run_tool(self, &["link", "rejoin", cluster]).await })
     }
+
+    fn command(&self, words: &[&str]) -> Result<tokio::process::Command> {
+        let mut command = tokio::process::Command::new(fleet::program(&self.layout)?);
+        command.args(words).arg("--state").arg(save_state(self)?).kill_on_drop(true);
+        Ok(command)
+    }
+
+    fn cluster_map<'a>(&'a self, cluster: &'a str) -> BoxFuture<'a, Result<ClusterMap>> {
+        Box::pin(async move {
+            let pd = &self.layout.cluster(cluster)?.pd.http;
+            Ok(find::status_of(std::slice::from_ref(pd)).await?.cluster.map)
+        })
+    }
 }
 
 /// Runs an operator's command, which must succeed. Dropping the future kills it.
 pub async fn run_tool(fleet: &Fleet, words: &[&str]) -> Result<()> {
     let line = words.join(" ");
-    let (state, log) = (save_state(fleet)?, fleet.log_file(&words[..words.len().min(2)].join("-")));
+    let log = fleet.log_file(&words[..words.len().min(2)].join("-"));
     let output = File::options().create(true).append(true).open(&log)?;
-    let mut command = tokio::process::Command::new(fleet::program(&fleet.layout)?);
-    command.args(words).arg("--state").arg(&state).kill_on_drop(true);
+    let mut command = Machines::command(fleet, words)?;
     command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
     let status = command.status().await.with_context(|| format!("cannot run `{line}`"))?;
     ensure!(

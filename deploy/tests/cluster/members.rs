@@ -13,7 +13,7 @@ mod read_leases;
 mod rebuilds;
 mod replaced;
 mod rolling_restart;
-mod scaling;
+pub mod scaling;
 mod space;
 mod starved;
 mod stretched;

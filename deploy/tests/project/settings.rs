@@ -8,7 +8,8 @@ const SETTINGS: &[(&str, &str, &[&str])] = &[
     // `partitions` is the number of stored groups.
     ("topology", "NamespaceSpec", &["partitions"]),
     // The limit is stored as `max_bytes`. The rest of it is PD's verdict on the present size.
-    ("topology", "NamespaceOptions", &["size_limit"]),
+    // `split` and `from_peers` are the states of running procedures.
+    ("topology", "NamespaceOptions", &["size_limit", "split", "from_peers"]),
     ("topology", "SizeLimit", &["exceeded", "waits_for"]),
     // `switched` describes the groups' logs, and the others are listed above.
     ("topology", "NamespaceInfo", &["spec", "options", "switched"]),

@@ -131,6 +131,9 @@ pub enum NodeQuery {
     /// From a node, to the leader of a home's first group. Answered by a
     /// [`Receipt`](crate::receipt::Receipt).
     Confirm(GroupId, Subject),
+    /// Sets `notify-keyspace-events` in all groups of a new copy. Needs format level 5. Answered by
+    /// `null`.
+    SetEvents(NamespaceId, String),
 }
 
 /// The ledgers of a namespace's first group.
@@ -142,7 +145,7 @@ pub struct GroupLedgers {
     pub libraries: Ledger,
     /// Of its indexes.
     pub indexes: Ledger,
-    /// Its `notify-keyspace-events`, which is only compared. Release 0.3.0 sends none.
+    /// Its `notify-keyspace-events`, which only a new copy takes. Release 0.3.0 sends none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<String>,
 }

@@ -4,9 +4,11 @@
 //! also be in one group of every other cluster, which may be partitioned differently. Only a shared
 //! slot guarantees that, unless the namespace is colocated: then every cluster has one group.
 
+use crate::commands::keys::sort;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::Policy;
+use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{Slot, SlotRange};
 
 /// Whether keys in these slots may be used together in the group that owns the slots `group`.
@@ -27,6 +29,14 @@ pub fn may_use_together(
 #[inline]
 pub fn uses_all_keys(command: &Command) -> bool {
     matches!(command.spec.id, Id::DbSize | Id::Keys | Id::Scan | Id::RandomKey | Id::FlushDb)
+}
+
+/// Whether one group can execute a command only if it owns all slots.
+pub fn needs_all_slots(routing: Routing, command: &Command) -> bool {
+    match command.spec.id {
+        Id::Sort | Id::SortRo => sort::may_read_other_slots(routing, &command.args),
+        _ => uses_all_keys(command),
+    }
 }
 
 /// Checks that the group with the slots `group` can execute a command that [`uses_all_keys`] inside

@@ -85,5 +85,5 @@ pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_sta
 pub use metered::{HELD_BYTES_MAX, MeteredRows};
 pub use txn::mix::Mix;
 pub use txn::scan_cursors::ScanCache;
-pub use txn::secondary::{maintain_indexes, replace_indexes};
+pub use txn::secondary::{copied, maintain_indexes, replace_indexes};
 pub use txn::{EvalContext, Txn};

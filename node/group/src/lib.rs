@@ -8,6 +8,8 @@
 
 pub mod context;
 
+pub mod tally;
+
 pub mod messages;
 
 pub mod proposer;

@@ -56,6 +56,14 @@ impl Solo {
         [HOME, PEER].map(|origin| Solo::of(origin, true))
     }
 
+    /// An unsynced group with only these slots.
+    pub fn of_slots(slots: SlotRange) -> Solo {
+        let mut solo = Solo::new(false);
+        solo.context = Arc::new(GroupContext { slots, ..*solo.context });
+        solo.restart();
+        solo
+    }
+
     fn of(origin: Origin, synced: bool) -> Solo {
         let context = Arc::new(GroupContext {
             group: GROUP,

@@ -178,7 +178,7 @@ impl RowOp {
             }
     }
 
-    fn encode(&self, out: &mut Encoder) {
+    pub fn encode(&self, out: &mut Encoder) {
         match self {
             RowOp::Put { key, value, parts } => {
                 out.put_u8(OP_PUT);
@@ -202,7 +202,7 @@ impl RowOp {
         }
     }
 
-    fn decode(input: &mut Decoder<'_>) -> Result<RowOp, DecodeError> {
+    pub fn decode(input: &mut Decoder<'_>) -> Result<RowOp, DecodeError> {
         match input.u8()? {
             OP_PUT => Ok(RowOp::Put {
                 key: input.bytes(ROW_BYTES_MAX)?,

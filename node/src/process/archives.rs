@@ -6,7 +6,7 @@ use crate::process::backlog::Backlog;
 use flotilla_base::clock;
 use flotilla_base::text::printable;
 use flotilla_eval::load;
-use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::backup::{Hold, SplitGate};
 use flotilla_group::replica::Group;
 use flotilla_topology::api::{ArchiveStatus, BacklogBudget, LockedKey};
 use flotilla_topology::ids::GroupId;
@@ -25,6 +25,10 @@ fn holds(group: &Group) -> io::Result<Vec<Hold>> {
 
 /// The last entry that all archives of a group have stored; `None` if it has no archive.
 pub(super) fn floor(group: &Group) -> io::Result<Option<u64>> {
+    if group.split_gate() == SplitGate::Staged {
+        // The holds that a child inherits will start there.
+        return Ok(group.lineage()?.map(|lineage| lineage.start.log_id.index));
+    }
     Ok(holds(group)?.iter().map(|hold| hold.index).min())
 }
 
@@ -50,7 +54,7 @@ pub(super) fn statuses(groups: &[Arc<Group>], leaderless: &[GroupId]) -> Vec<Arc
         groups.iter().filter(|group| group.leads() || leaderless.contains(&group.context.group));
     // `retained_after` logs a failed read.
     let holds = reported.flat_map(|group| holds(group).unwrap_or_default());
-    ArchiveStatus::combine(holds.map(|hold| ArchiveStatus {
+    ArchiveStatus::combine(holds.filter(|hold| !hold.is_of_split()).map(|hold| ArchiveStatus {
         id: format!("{:016x}", hold.archive),
         location: hold.label,
         lag_seconds: clock::wall_ms().saturating_sub(hold.complete_ms) as f64 / 1e3,

@@ -68,6 +68,10 @@ async fn answer(
             let bodies = wanted.iter().map(|key| all.get(key).map(|body| Body::new(body)));
             Ok::<_, String>(encode(&bodies.collect::<Bodies>()))
         }),
+        NodeQuery::SetEvents(namespace, events) => {
+            router.follow_events(namespace, &events).await?;
+            return Ok(encode(&()));
+        }
         NodeQuery::Apply(namespace, kind, changes, bodies) => {
             let bodies = bodies.iter().map(Body::bytes).collect();
             return Ok(encode(

@@ -45,7 +45,7 @@ impl GroupMetrics {
     fn sample_sizes(&mut self, keeper: &GroupKeeper, groups: &[Arc<Group>]) {
         let Some(map) = keeper.routes.map() else { return };
         let names: BTreeMap<_, _> =
-            map.namespaces.iter().map(|it| (it.id, &it.spec.name)).collect();
+            map.served_namespaces().map(|it| (it.id, &it.spec.name)).collect();
         let of_group: BTreeMap<_, _> = map.groups.iter().map(|it| (it.id, it.namespace)).collect();
         // A series cannot be removed, so a namespace that has left the node stays at 0.
         self.namespace_bytes.values_mut().for_each(|bytes| *bytes = 0);

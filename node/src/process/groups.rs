@@ -297,7 +297,7 @@ impl GroupKeeper {
         let context = (context, self.routes.policy(map, info.namespace));
         let group = Group::start_under(context, engine, replica.id, raft, applied, clocks, workers);
         group.set_home(map.home_of(info.namespace));
-        if let Some(namespace) = map.namespace(info.namespace) {
+        if let Some(namespace) = map.owner_of(info) {
             group.namespace.get_or_init(|| namespace.spec.name.clone());
             let space = self.routes.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());

@@ -4,6 +4,7 @@
 //! * `replicas`: whether each local replica has a working leader, keeps up and commits.
 //! * `failures`: whether client requests have failed lately.
 //! * `load`: the size and load of each local replica.
+//! * `splits`: which groups of a split have opened, or are no longer needed.
 //! * `probes`: which other nodes answer, and which of them are nearly full.
 //! * `link_lag`: the age of the oldest client write that each peer cluster lacks.
 //! * `safe_time`: up to when the local replicas have all writes of each peer cluster.
@@ -17,10 +18,12 @@ pub mod availability;
 mod failures;
 mod link_lag;
 mod load;
+mod mixed_slots;
 mod probes;
 mod replicas;
 mod safe_time;
 pub mod serving;
+mod splits;
 
 use crate::config::Config;
 use crate::process::disk::Disk;
@@ -143,7 +146,11 @@ pub fn start(
     tokio::spawn(until().run_until_cancelled_owned(probes::run(keeper.clone(), rtt)));
     tokio::spawn(until().run_until_cancelled_owned(link_lag::run(keeper.clone())));
     tokio::spawn(until().run_until_cancelled_owned(keeper.routes.clone().follow_peer_nodes()));
-    tokio::spawn(until().run_until_cancelled_owned(load::run(keeper.clone(), Disk::of(config))));
+    tokio::spawn(until().run_until_cancelled_owned(load::run(
+        keeper.clone(),
+        Disk::of(config),
+        rtt,
+    )));
     let sampling = sample(keeper.clone(), router.clone(), activity, Disk::of(config));
     tokio::spawn(until().run_until_cancelled_owned(sampling));
 }
@@ -218,12 +225,24 @@ impl GroupKeeper {
 
     /// The answer of `/ready`: whether this node can serve every key now, with current replicas.
     pub fn readiness(&self) -> Health {
-        let reasons = self.reasons_not_ready();
+        self.readiness_for(None)
+    }
+
+    /// The same for the clients of one namespace, whom the new copy of another does not concern.
+    fn readiness_for(&self, namespace: Option<&str>) -> Health {
+        let (mut reasons, map) = (self.reasons_not_ready(), self.routes.map());
+        let mut all = map.iter().flat_map(|map| &map.namespaces);
+        let loading = all.find(|info| {
+            info.options.from_peers && namespace.is_none_or(|name| name == info.spec.name)
+        });
+        reasons.extend(loading.map(|info| {
+            format!("namespace `{}` answers LOADING until its peers have filled it", info.spec.name)
+        }));
         let details = serde_json::json!({ "node": self.routes.node, "reasons": reasons });
         Health::new(reasons.is_empty(), details)
     }
 
-    /// The reasons of [`GroupKeeper::readiness`].
+    /// The reasons of [`GroupKeeper::readiness`] that concern the node and its groups.
     pub(super) fn reasons_not_ready(&self) -> Vec<String> {
         let map = self.routes.map();
         reasons_not_ready(&self.routes.node, map.as_deref(), &self.monitor.sampled(&self.routes))
@@ -284,11 +303,18 @@ fn group_faults(
     map: &ClusterMap,
     observed: &Observed,
 ) -> impl Iterator<Item = (GroupId, GroupFault)> {
-    map.groups.iter().filter_map(move |info| {
+    // No client depends on the groups of a staging namespace.
+    let staging =
+        Vec::from_iter(map.namespaces.iter().filter(|it| it.is_staging()).map(|it| it.id));
+    let served = map.groups.iter().filter(move |info| !staging.contains(&info.namespace));
+    served.filter_map(move |info| {
         // Clients do not depend on a replica that a move is still adding here.
         let joins = |it: &ReplicaInfo| it.node == node && map.placement.joining.contains(&it.id);
         let holder = if info.replicas.iter().any(joins) { None } else { Some(node) };
-        Some((info.id, group_fault(holder, info, observed)?))
+        let fault = group_fault(holder, info, observed)?;
+        // Nor do they depend on the groups in a split's staging namespace.
+        let is_staging = map.namespace(info.namespace).is_some_and(|it| it.is_staging());
+        (!is_staging).then_some((info.id, fault))
     })
 }
 

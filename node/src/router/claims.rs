@@ -9,7 +9,8 @@
 //! * The reply of one execution reaches at most one client. The last claim tells the leader whether
 //!   it has, after the connection has written it.
 
-use crate::router::exec::{key_locked, try_again, unknown};
+use crate::router::exec::{key_locked, unknown};
+use crate::router::replan::{is_replaced, retired};
 use crate::router::retry::may_wait_on;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, Presence, Sender, SessionView};
@@ -137,11 +138,19 @@ impl Claimant {
             }
             if is_answer {
                 answered = Instant::now();
+            } else if let Some(map) = self.router.routes.map()
+                && is_replaced(&map, self.session.namespace, self.request.group)
+            {
+                // A group freezes only between large commands, so a committed one has ended. The
+                // command of a client that is gone may have been executed for a resent copy.
+                return match claim.client {
+                    Client::Waiting => claim.reply.take().ok_or_else(retired),
+                    _ => Ok(unknown()),
+                };
             }
             let is_decided = claim.reply.is_some() || claim.client == Client::Resent;
             let refusal = if answered.elapsed() >= RETRY_DEADLINE {
-                crate::server::failures::count();
-                Some(try_again())
+                Some(self.router.routes.timed_out(self.request.group))
             } else if !may_wait_on(&mut postponed_since, Instant::now()) {
                 Some(key_locked())
             } else {

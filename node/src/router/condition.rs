@@ -57,6 +57,7 @@ impl RoutingTable {
         it.note(Defect::NoLease, self.unleased.lock().contains(&namespace.id));
         note_rows(&mut it, map.cluster, home, &rows);
         it.note(Defect::Opening, home.cluster == map.cluster && is_unconfirmed);
+        it.note(Defect::Loading, namespace.options.from_peers);
         Some((home.cluster, it))
     }
 
@@ -135,7 +136,7 @@ fn writability((home, condition): (ClusterId, Condition)) -> Writability {
     match condition.obstacle(Question::Write) {
         None => Writability::Here,
         Some(Defect::Standby) => Writability::Elsewhere(home),
-        Some(Defect::Opening) => Writability::Opening,
+        Some(Defect::Opening | Defect::Loading) => Writability::Opening,
         Some(_) => Writability::Unknown,
     }
 }

@@ -59,8 +59,9 @@ impl RoutingTable {
                 let nodes = reports.iter().filter(|it| it.peer == home).flat_map(|it| &it.nodes);
                 let leading = nodes.clone().find(|it| it.leads.contains(&namespace.spec.name));
                 let master = leading.or(nodes.clone().next()).map(|node| endpoint(home, node));
-                let is_loading =
-                    self.condition(map, namespace).is_some_and(|(_, it)| it.has(Defect::Rewinding));
+                let is_loading = self
+                    .condition(map, namespace)
+                    .is_some_and(|(_, it)| it.has(Defect::Rewinding) || it.has(Defect::Loading));
                 (master, if is_loading { Vec::new() } else { local.clone() })
             }
         };

@@ -11,6 +11,7 @@
 
 use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::claims::is_claimable;
+use crate::router::replan::retired;
 use crate::router::retry::{Decision, Retry};
 use crate::router::split::Part;
 use crate::router::{RETRY_PAUSE_MAX, Router, Target};
@@ -54,19 +55,22 @@ enum AttemptResult {
 impl Router {
     /// Executes commands of one group in order, with one reply for each. Other groups may execute
     /// other commands within the same `limits` meanwhile.
-    pub(super) fn execute_in_group(
+    pub(super) async fn execute_in_group(
         self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         group: GroupId,
         commands: &[Command],
         limits: &BatchLimits,
-    ) -> impl Future<Output = Vec<Reply>> {
-        self.execute_parts(session, map, group, (commands, &[]), limits)
+    ) -> Vec<Reply> {
+        let mut replies = self.execute_parts(session, map, group, (commands, &[]), limits).await;
+        replies.resize_with(commands.len(), retired);
+        replies
     }
 
     /// Like `execute_in_group`, for commands that may be parts of split ones. `parts` has one entry
-    /// per command, or is empty.
+    /// per command, or is empty. If a split has retired the group, the commands that it did not
+    /// apply get no reply.
     pub(super) async fn execute_parts(
         self: &Arc<Self>,
         session: SessionView,
@@ -118,11 +122,15 @@ impl Router {
                     if let Some(pause) = pause {
                         Box::pin(sleep(pause)).await;
                     }
+                    if self.routes.is_retired(map, group) {
+                        return replies;
+                    }
                     Attempt::Retry(hint.or_else(|| self.any_replica(session, group)))
                 }
                 Decision::Claim => {
                     let reply = match Box::pin(self.claim(session, group, stopped, limits)).await {
                         Ok(reply) => reply,
+                        Err(_) if self.routes.is_retired(map, group) => return replies,
                         Err(refusal) => break refusal,
                     };
                     take(vec![Outcome::Done(reply)], &mut retry, parts, limits, &mut replies);
@@ -137,11 +145,11 @@ impl Router {
                     Box::pin(sleep(RETRY_PAUSE_MAX)).await;
                     break key_locked();
                 }
-                Decision::Block => break try_again(),
-                Decision::TimedOut => {
-                    crate::server::failures::count();
-                    break try_again();
+                Decision::Block | Decision::TimedOut if self.routes.is_retired(map, group) => {
+                    return replies;
                 }
+                Decision::Block => break try_again(),
+                Decision::TimedOut => break self.routes.timed_out(group),
             };
         };
         replies.resize(commands.len(), refusal);
@@ -228,7 +236,7 @@ impl Router {
         match leader {
             Target::Unknown => AttemptResult::NotApplied(None),
             Target::Node(node)
-                if session.door == ClientPort::Cluster && !are_keyless_scripts(commands) =>
+                if self.routes.redirects(map, session, group) && !are_keyless_scripts(commands) =>
             {
                 self.moved_to(map, &node)
             }

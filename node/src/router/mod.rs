@@ -15,6 +15,7 @@
 //!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
 //! * A blocking command is re-executed as often as needed; see `wait`.
+//! * Commands that a split of their namespace interrupts are planned again; see `replan`.
 //!
 //! A command that waits for a large write is retried for up to an hour. A node without a replica of
 //! the group starts at the leader in the map, and retries at other replicas.
@@ -31,9 +32,11 @@ mod feed;
 mod full_disks;
 mod leaders;
 mod leases;
+mod mixed_slots;
 mod peer_nodes;
 mod policies;
 pub(crate) mod probe;
+mod replan;
 mod replica_reads;
 mod retry;
 mod routes;
@@ -215,10 +218,15 @@ impl Router {
         let Some(map) = self.routes.map() else {
             return limits.finish(vec![no_map(); commands.len()], || commands);
         };
+        commands.iter().for_each(|command| self.count_mixed(&map, session, command));
         if let [command] = &commands[..]
             && let Some(group) = self.sole_group(&map, session, command)
         {
-            let replies = self.execute_in_group(session, &map, group, &commands, &limits).await;
+            let mut replies =
+                self.execute_parts(session, &map, group, (&commands[..], &[]), &limits).await;
+            if replies.is_empty() {
+                replies = self.replan(session, &commands, &limits).await;
+            }
             return limits.finish(replies, || commands);
         }
         Box::pin(self.run_planned(session, map, commands, &limits)).await
@@ -247,22 +255,49 @@ impl Router {
         }
         // Whole-keyspace commands execute last. The server submits each in a batch of its own, so
         // no later command can overtake one.
-        loop {
-            let stage = plan.next_stage();
-            if stage.is_empty() {
-                break;
-            }
-            let answers = self.run_stage(session, &map, stage, limits).await;
-            plan.collect(answers);
-        }
+        self.run_stages(session, &map, &mut plan, limits).await;
         for (index, command) in whole {
-            plan.answer(
-                index,
-                Box::pin(self.over_shown_groups(session, &map, &command, limits)).await,
-            );
+            plan.answer(index, Box::pin(self.run_spanning(session, &map, &command, limits)).await);
             plan.keep(index, command);
         }
         limits.finish(plan.replies(), || plan.into_commands())
+    }
+
+    /// Executes a command that spans groups. It starts over after a split, unless its own steps
+    /// move to the new groups.
+    async fn run_spanning(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &Arc<ClusterMap>,
+        command: &Command,
+        limits: &BatchLimits,
+    ) -> Reply {
+        let mut map = map.clone();
+        loop {
+            let reply = self.over_shown_groups(session, &map, command, limits).await;
+            match self.routes.map_to_replan(&map, &reply) {
+                Some(newer) if commands::keyspace::starts_over(command) => map = newer,
+                _ => return reply,
+            }
+        }
+    }
+
+    /// Executes the stages of a plan in order.
+    async fn run_stages(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        plan: &mut Plan,
+        limits: &BatchLimits,
+    ) {
+        loop {
+            let stage = plan.next_stage();
+            if stage.is_empty() {
+                return;
+            }
+            let answers = self.run_stage(session, map, stage, limits).await;
+            plan.collect(answers);
+        }
     }
 
     /// Executes one stage of a plan, with its groups in parallel.
@@ -292,7 +327,15 @@ impl Router {
         limits: &BatchLimits,
     ) -> Vec<(Part, Reply)> {
         let (parts, commands): (Vec<_>, Vec<_>) = parts.into_iter().map(Part::split).unzip();
-        let replies = self.execute_parts(session, map, group, (&commands, &parts), limits).await;
+        let mut replies =
+            self.execute_parts(session, map, group, (&commands, &parts), limits).await;
+        let done = replies.len();
+        if done < commands.len() {
+            let rest = self.replan(session, &commands[done..], limits).await;
+            for (part, reply) in parts[done..].iter().zip(rest) {
+                replies.push(part.within_reply_limit(reply));
+            }
+        }
         parts.into_iter().zip(commands).map(|(part, one)| part.join(one)).zip(replies).collect()
     }
 }
@@ -466,8 +509,10 @@ impl Backend for Router {
         command: Command,
         rights: Bytes,
     ) -> BoxFuture<'static, Reply> {
-        let executed = self.index_command(session, command, rights);
-        Box::pin(async move { executed.await.unwrap_or_else(|refused| refused) })
+        Box::pin(async move {
+            let attempt = || self.clone().index_command(session, command.clone(), rights.clone());
+            self.replanning(attempt).await.unwrap_or_else(|refused| refused)
+        })
     }
 
     fn confirm_users(self: Arc<Self>, names: Vec<String>) -> BoxFuture<'static, Result<(), Reply>> {
@@ -488,17 +533,16 @@ impl Backend for Router {
         session: SessionView,
         flags: Option<u16>,
     ) -> BoxFuture<'static, Result<u16, Reply>> {
-        Box::pin(self.events(session, flags))
+        Box::pin(async move { self.replanning(|| self.clone().events(session, flags)).await })
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
-        let map = self.routes.map()?;
-        map.namespace_named(name).map(|n| n.id)
+        self.routed_namespace(name).map(|(id, _)| id)
     }
 
     fn routed_namespace(&self, name: &str) -> Option<(NamespaceId, Routing)> {
         let map = self.routes.map()?;
-        let info = map.namespace_named(name)?;
+        let info = map.namespace_named(name).filter(|info| !info.is_staging())?;
         Some((info.id, info.options.routing))
     }
 

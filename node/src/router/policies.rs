@@ -10,9 +10,9 @@ use crate::router::RoutingTable;
 use crate::router::full_disks::{DiskRooms, Disks};
 use arc_swap::ArcSwap;
 use flotilla_group::replica::Group;
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, SplitOrder};
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::policy::{DiskLevel, FormatLevel, Policy, SharedPolicy};
+use flotilla_topology::policy::{DiskLevel, FormatLevel, Policy, SharedPolicy, SplitPhase};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,6 +47,21 @@ impl Default for Policies {
     }
 }
 
+impl Policies {
+    /// Must precede the publication of a map, with `node` locked. Otherwise a command could find a
+    /// new namespace that is loading, and still pass the earlier common policy.
+    pub(super) fn anticipate(&self, map: &ClusterMap) {
+        let mut common = self.common.get();
+        common.loading |= any_is_loading(map);
+        self.common.set(common);
+    }
+}
+
+fn any_is_loading(map: &ClusterMap) -> bool {
+    map.homes.iter().any(|home| home.is_loading(map.incarnation))
+        || map.namespaces.iter().any(|info| info.options.from_peers)
+}
+
 fn of_namespace(
     mut policy: Policy,
     rooms: &DiskRooms,
@@ -68,6 +83,13 @@ fn of_namespace(
 /// The error for writes to a namespace that lacks space. A full disk comes before a size limit.
 fn space_error(rooms: &DiskRooms, map: &ClusterMap, namespace: NamespaceId) -> Option<String> {
     rooms.error(namespace).or_else(|| map.size_limit_refusal(namespace))
+}
+
+/// The argument of [`Group::set_split_order`] for the groups of a namespace.
+fn split_order(map: &ClusterMap, namespace: NamespaceId) -> SplitOrder {
+    let split = map.namespace(namespace).and_then(|info| info.options.split);
+    let pause = split.filter(|split| split.phase == SplitPhase::Pausing);
+    SplitOrder { epoch: pause.map_or(map.epoch, |it| it.attempt), ..map.split_order(namespace) }
 }
 
 impl RoutingTable {
@@ -146,18 +168,23 @@ impl RoutingTable {
             node.level = node.level.max(map.level);
             node.shipped_level =
                 map.lowest_peer_level().map_or(node.level, |it| it.min(node.level));
-            node.loading = map.homes.iter().any(|home| home.is_loading(map.incarnation));
+            node.loading = any_is_loading(&map);
             let mut limits = map.namespaces.iter().filter_map(|info| info.options.size_limit);
             node.over_size_limit = limits.any(|limit| limit.exceeded);
             let mut derived = BTreeMap::new();
             for info in &map.groups {
                 let Some(group) = self.group(info.id) else { continue };
-                let (policy, error) = derived.entry(info.namespace).or_insert_with(|| {
+                let (policy, error, order) = derived.entry(info.namespace).or_insert_with(|| {
                     let error = space_error(&rooms, &map, info.namespace);
-                    (of_namespace(*node, &rooms, &map, info.namespace), error)
+                    (
+                        of_namespace(*node, &rooms, &map, info.namespace),
+                        error,
+                        split_order(&map, info.namespace),
+                    )
                 });
                 group.policy.set_space_error(error.clone());
                 group.policy.set(*policy);
+                group.set_split_order(*order);
                 group.set_home(map.home_of(info.namespace));
             }
         }
@@ -175,6 +202,7 @@ impl RoutingTable {
             let rooms = self.policies.rooms.load();
             group.policy.set_space_error(space_error(&rooms, &map, info.namespace));
             group.policy.set(of_namespace(*node, &rooms, &map, info.namespace));
+            group.set_split_order(split_order(&map, info.namespace));
             group.set_home(map.home_of(info.namespace));
         }
     }

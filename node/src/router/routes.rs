@@ -16,6 +16,7 @@ use flotilla_base::clock;
 use flotilla_base::threads::Workers;
 use flotilla_group::replica::Group;
 use flotilla_group::replica::skew::Clocks;
+use flotilla_group::tally::Tally;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
@@ -74,6 +75,8 @@ pub struct RoutingTable {
     pub(super) wait_limits: WaitLimits,
     pub(super) peer_nodes: PeerNodes,
     pub(super) home_rows: HomeRows,
+    /// The requests that have mixed slots, by namespace and command.
+    pub(crate) mixed_slots: Tally<(NamespaceId, &'static str)>,
     /// The automatic homes in this cluster whose lease this node has lost.
     pub(crate) unleased: Mutex<Vec<NamespaceId>>,
     /// For each namespace with a home whose policy this node knows.
@@ -120,6 +123,7 @@ impl RoutingTable {
             wait_limits: WaitLimits::default(),
             peer_nodes: PeerNodes::default(),
             home_rows: HomeRows::default(),
+            mixed_slots: Tally::default(),
             unleased: Mutex::default(),
             replica_reads: Mutex::default(),
             penalty: AtomicU64::new(u64::MAX),
@@ -153,7 +157,10 @@ impl RoutingTable {
 
     /// Installs a newer map.
     pub fn set_map(&self, map: Arc<ClusterMap>) {
-        self.update_policies(|_| self.map.store(Some(map)));
+        self.update_policies(|_| {
+            self.policies.anticipate(&map);
+            self.map.store(Some(map));
+        });
     }
 
     /// A group on this node.

@@ -278,16 +278,42 @@ fn part_of(command: &Command, keys: &[usize]) -> Command {
     Command { spec: command.spec, args }
 }
 
-/// The group that owns a slot of a namespace. The map lists groups by id, and ids rise with the
-/// namespace and then with the slot, so a binary search finds it.
-fn owner(map: &ClusterMap, namespace: NamespaceId, slot: Slot) -> Result<&GroupInfo, Reply> {
-    let before = |group: &GroupInfo| (group.namespace, group.slots.last) < (namespace, slot);
-    map.groups
-        .get(map.groups.partition_point(before))
-        .filter(|group| group.namespace == namespace && group.slots.contains(slot))
+/// The group that owns a slot of a namespace. The map lists a namespace's groups together, by slot.
+/// Until a split, it also lists the namespaces in order, so one binary search finds the group.
+pub(super) fn owner(
+    map: &ClusterMap,
+    namespace: NamespaceId,
+    slot: Slot,
+) -> Result<&GroupInfo, Reply> {
+    search(&map.groups, namespace, slot)
+        .or_else(|| search(groups_in(&map.groups, namespace), namespace, slot))
         .ok_or_else(|| {
             Reply::error("TRYAGAIN no group owns this slot yet, or the namespace is gone")
         })
+}
+
+/// A binary search. Among groups that are out of order it may find none, but never a wrong one.
+#[inline]
+fn search(groups: &[GroupInfo], namespace: NamespaceId, slot: Slot) -> Option<&GroupInfo> {
+    let before = |group: &GroupInfo| (group.namespace, group.slots.last) < (namespace, slot);
+    groups
+        .get(groups.partition_point(before))
+        .filter(|group| group.namespace == namespace && group.slots.contains(slot))
+}
+
+/// The groups of a namespace. This skips whole namespaces from the end, where a split adds groups.
+fn groups_in(mut groups: &[GroupInfo], namespace: NamespaceId) -> &[GroupInfo] {
+    while let Some((last, before)) = groups.split_last() {
+        let first = match last.slots.first {
+            Slot(0) => before.len(),
+            _ => before.partition_point(|group| group.namespace != last.namespace),
+        };
+        if last.namespace == namespace {
+            return &groups[first..];
+        }
+        groups = &groups[..first];
+    }
+    groups
 }
 
 /// The id of the group that owns a slot of a namespace.

@@ -2,10 +2,11 @@
 //! was definitely not applied.
 
 use crate::router::commands::transfer::drop_own_database;
-use crate::router::exec::{key_locked, moved_to, try_again, unknown};
+use crate::router::exec::{key_locked, moved_to, unknown};
 use crate::router::leaders::{
     FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
 };
+use crate::router::replan::retired;
 use crate::router::retry::may_wait_on;
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
@@ -19,7 +20,7 @@ use flotilla_group::replica::provisional::Release;
 use flotilla_net::transport::{Class, PAYLOAD_BYTES_MAX, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, SplitRole};
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
@@ -46,9 +47,9 @@ impl Router {
             return check_keyless(&map, session.namespace, command);
         }
         let (group, slot) = place(&map, session, command.keys())?;
-        match (session.door, self.routes.leader(&map, group, None)) {
+        match self.routes.leader(&map, group, None) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
-            (ClientPort::Cluster, Target::Node(node)) => {
+            Target::Node(node) if self.routes.redirects(&map, session, group) => {
                 match moved_to(&map, &node, &self.routes.datacenter) {
                     Some(to) => Err(moved(slot, &to)),
                     None => Ok(()),
@@ -67,12 +68,14 @@ impl Router {
         let map = self.routes.map().ok_or_else(no_map)?;
         keys.iter().try_for_each(|key| self.admit_key(key))?;
         let at = place(&map, session, keys.iter())?;
-        let reply = self.ask(session, &map, at, Ask::Watch(keys.clone())).await;
+        self.count_mixed_keys(&map, session.namespace, "watch", &keys);
+        let ask = Ask::Watch(keys.clone());
+        let (group, reply, _) = self.ask_owner(Replying::Final, session, map, at, &ask).await?;
         if reply.is_error() {
             return Err(reply);
         }
         let unreadable = || Reply::error("ERR the leader's answer to WATCH cannot be read");
-        watched(at.0, keys, &reply).ok_or_else(unreadable)
+        watched(group, keys, &reply).ok_or_else(unreadable)
     }
 
     /// Executes a transaction whose keys are all in one group.
@@ -86,7 +89,6 @@ impl Router {
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
         transaction.check_level(self.routes.level())?;
         for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
-            check_keyless(&map, session.namespace, command)?;
             if command.copies_to_database() {
                 drop_own_database(&map, session, command);
             }
@@ -94,17 +96,47 @@ impl Router {
         for condition in &transaction.conditions {
             self.admit_key(&condition.key)?;
         }
-        let at = place(&map, session, transaction.keys())?;
-        if transaction.watches.iter().any(|watch| watch.group != at.0) {
-            return Err(Reply::error(
-                "CROSSSLOT a watched key is in another namespace: UNWATCH, and SELECT before WATCH",
-            ));
-        }
+        let at = place_transaction(&map, session, &transaction)?;
+        self.count_mixed_transaction(&map, session.namespace, &transaction);
         // Without a key, a cluster client cannot have chosen the node: forward instead of MOVED.
         let door =
             if transaction.keys().next().is_some() { session.door } else { ClientPort::Plain };
         let session = SessionView { door, ..session };
-        Ok(self.ask_for(replying, session, &map, at, Ask::Transact(transaction)).await)
+        let ask = Ask::Transact(transaction);
+        let (_, reply, release) = self.ask_owner(replying, session, map, at, &ask).await?;
+        Ok((reply, release))
+    }
+
+    /// Sends a request to the group of its keys, and returns that group with its reply.
+    pub(super) async fn ask_by_keys(
+        &self,
+        session: SessionView,
+        ask: &Ask,
+    ) -> Result<(GroupId, Reply), Reply> {
+        let map = self.routes.map().ok_or_else(no_map)?;
+        let at = place_request(&map, session, ask)?;
+        let (group, reply, _) = self.ask_owner(Replying::Final, session, map, at, ask).await?;
+        Ok((group, reply))
+    }
+
+    /// Asks the group `at`, or after a split the one that has the request's keys then.
+    async fn ask_owner(
+        &self,
+        replying: Replying,
+        session: SessionView,
+        mut map: Arc<ClusterMap>,
+        mut at: (GroupId, Slot),
+        ask: &Ask,
+    ) -> Result<(GroupId, Reply, Option<Release>), Reply> {
+        let deadline = self.deadline();
+        loop {
+            let (reply, release) = self.ask_for(replying, session, &map, at, ask, deadline).await;
+            match self.routes.map_to_replan(&map, &reply) {
+                Some(newer) => map = newer,
+                None => return Ok((at.0, reply, release)),
+            }
+            at = place_request(&map, session, ask)?;
+        }
     }
 
     /// Sends a request to a group's leader, and retries it while it was definitely not applied.
@@ -115,7 +147,7 @@ impl Router {
         at: (GroupId, Slot),
         ask: Ask,
     ) -> Reply {
-        self.ask_for(Replying::Final, session, map, at, ask).await.0
+        self.ask_for(Replying::Final, session, map, at, &ask, self.deadline()).await.0
     }
 
     async fn ask_for(
@@ -124,7 +156,8 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         (group, slot): (GroupId, Slot),
-        ask: Ask,
+        ask: &Ask,
+        reply_deadline: Option<Deadline>,
     ) -> (Reply, Option<Release>) {
         // Only a namespace with a home can wait for a peer.
         let provisional =
@@ -135,7 +168,6 @@ impl Router {
         };
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut postponed_since = None;
-        let reply_deadline = self.deadline();
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
         let mut redirected = false;
@@ -144,7 +176,7 @@ impl Router {
                 Target::Unknown => (Outcome::NotApplied { leader: None }, None),
                 Target::Local(leader) if provisional => leader.ask_provisionally(ask.clone()).await,
                 Target::Local(leader) => (leader.ask(ask.clone()).await, None),
-                Target::Node(node) if session.door == ClientPort::Cluster => {
+                Target::Node(node) if self.routes.redirects(map, session, group) => {
                     match moved_to(map, &node, &self.routes.datacenter) {
                         Some(to) => return (moved(slot, &to), None),
                         None => (Outcome::NotApplied { leader: None }, None),
@@ -166,8 +198,7 @@ impl Router {
                 Outcome::NotApplied { leader } => hint = leader,
             }
             if Instant::now() >= deadline {
-                crate::server::failures::count();
-                return (try_again(), None);
+                return (self.routes.timed_out(group), None);
             }
             if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
                 return (refusal, None);
@@ -182,6 +213,9 @@ impl Router {
             } else {
                 tokio::time::sleep(backoff.next_pause()).await;
                 hint = self.any_replica(session, group);
+            }
+            if self.routes.is_retired(map, group) {
+                return (retired(), None);
             }
         }
     }
@@ -221,6 +255,42 @@ impl Router {
             matches!(outcomes.as_deref(), Some([Outcome::Done(Reply::Ok)]))
         });
         (outcome, Some(release))
+    }
+}
+
+/// The group of a request's keys, and the slot of the first. The error is the request's reply.
+fn place_request(
+    map: &ClusterMap,
+    session: SessionView,
+    ask: &Ask,
+) -> Result<(GroupId, Slot), Reply> {
+    match ask {
+        Ask::Watch(keys) => place(map, session, keys.iter()),
+        Ask::Transact(transaction) => place_transaction(map, session, transaction),
+        Ask::WriteAndWatch(command) => place(map, session, command.keys()),
+        Ask::Transfer(_, inner) => place_request(map, session, inner),
+        _ => place(map, session, std::iter::empty()),
+    }
+}
+
+/// The same for a transaction. A key counts as changed if the group that watched it serves no more.
+fn place_transaction(
+    map: &ClusterMap,
+    session: SessionView,
+    transaction: &Transaction,
+) -> Result<(GroupId, Slot), Reply> {
+    transaction.commands().try_for_each(|one| check_keyless(map, session.namespace, one))?;
+    let has_ended = |watch: &Watch| match map.group(watch.group) {
+        Some(group) => map.split_order(group.namespace).role == SplitRole::Retired,
+        None => watch.group < map.next_group,
+    };
+    match place(map, session, transaction.keys()) {
+        Ok(at) if transaction.watches.iter().all(|watch| watch.group == at.0) => Ok(at),
+        _ if transaction.watches.iter().any(has_ended) => Err(Reply::NullArray),
+        Ok(_) => Err(Reply::error(
+            "CROSSSLOT a watched key is in another namespace: UNWATCH, and SELECT before WATCH",
+        )),
+        Err(refusal) => Err(refusal),
     }
 }
 

@@ -5,15 +5,16 @@
 //! * Only the command itself pops, and it is started only while the client is still connected.
 //! * A poll has no side effects, so one that is lost or reaches a former leader is resent. A
 //!   blocked client does not notice a leader failure.
+//! * Each poll uses the newest map, so a client follows a split unless that separates its keys.
 //! * The command is retried on the ready key alone, as if it named no other.
 //! * XREAD polls only once its `$` is resolved, which its first attempt normally does.
 //! * XREADGROUP with CLAIM looks for idle entries after each poll that times out.
 //! * Polls use separate connections between nodes, so they do not crowd out other calls.
 
 use crate::router::exec::moved_to;
-use crate::router::split::group_of;
-use crate::router::{RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{BlockedClient, ClientPort, SessionView};
+use crate::router::split::owner;
+use crate::router::{RETRY_PAUSE_MIN, Router, Target, cross_slot};
+use crate::server::{BlockedClient, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_eval::{Awaited, ClaimCheck, StreamWait};
@@ -122,7 +123,9 @@ impl Router {
             hint: None,
             backoff,
         };
+        let mut counted = began;
         while let Some(left) = waiting.left() {
+            self.recount_mixed(session, &waiting.command, &mut counted);
             if let Some(resolving) = StreamWait::resolving(&waiting.command) {
                 // The first attempt found no leader. This one is a read, so it can be abandoned.
                 let attempt = tokio::time::timeout(left, self.once(session, resolving));
@@ -147,7 +150,7 @@ impl Router {
             let poll = unconstrained(async {
                 match ready {
                     Some(key) => PollResult::Ready(key),
-                    None => self.poll(session, wait, hint).await,
+                    None => self.poll(session, &waiting.awaited.keys, wait, hint).await,
                 }
             });
             let polled = tokio::select! {
@@ -214,18 +217,27 @@ impl Router {
     }
 
     /// Polls the leader of the keys' group.
-    async fn poll(&self, session: SessionView, wait: Wait, hint: Option<String>) -> PollResult {
+    async fn poll(
+        &self,
+        session: SessionView,
+        keys: &[Bytes],
+        wait: Wait,
+        hint: Option<String>,
+    ) -> PollResult {
         let Some(map) = self.routes.map() else { return PollResult::NoLeader(None) };
         let routing = map.routing(session.namespace);
-        let slot = wait.keys.first().map_or(Slot(0), |key| routing.slot(key));
-        let group = match group_of(&map, session.namespace, slot) {
-            Ok(group) => group,
+        let slot = keys.first().map_or(Slot(0), |key| routing.slot(key));
+        let group = match owner(&map, session.namespace, slot) {
+            Ok(group) if keys.iter().skip(1).all(|key| group.slots.contains(routing.slot(key))) => {
+                group.id
+            }
+            Ok(_) => return PollResult::Answer(cross_slot(session.door)),
             Err(reply) => return PollResult::Answer(reply),
         };
         let result = match self.routes.leader(&map, group, hint.as_deref()) {
             Target::Unknown => return PollResult::NoLeader(None),
             Target::Local(leader) => leader.wait(wait).await,
-            Target::Node(node) if session.door == ClientPort::Cluster => {
+            Target::Node(node) if self.routes.redirects(&map, session, group) => {
                 return match moved_to(&map, &node, &self.routes.datacenter) {
                     Some(to) => PollResult::Answer(Reply::error(format!("MOVED {slot} {to}"))),
                     None => PollResult::NoLeader(None),

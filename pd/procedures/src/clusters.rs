@@ -76,10 +76,17 @@ impl Pds {
 
     async fn request(&self, request: PdRequest) -> anyhow::Result<Response> {
         let client = self.client()?;
-        client.ask(request).await.map_err(|error| match error {
-            PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
-            error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
-        })
+        client.ask(request).await.map_err(with_exit_code)
+    }
+
+    /// Lets a new copy serve before its peers have filled it. Returns what [`Pds::operate`] does.
+    pub async fn end_loading(
+        &self,
+        name: &str,
+        dry_run: bool,
+    ) -> anyhow::Result<(Vec<String>, bool)> {
+        let client = self.client()?;
+        plan_in(client.end_loading(name, dry_run).await.map_err(with_exit_code)?)
     }
 
     /// Asks the leading PD.
@@ -245,6 +252,13 @@ impl Clusters {
 pub fn plan_in(response: Response) -> anyhow::Result<(Vec<String>, bool)> {
     let PdResponse::LinkPlan { lines, done } = response.answer else { bail!(UNEXPECTED) };
     Ok((lines, done))
+}
+
+fn with_exit_code(error: PdError) -> anyhow::Error {
+    match error {
+        PdError::Refused(reason) => Exit::error(exit::FAILED, reason),
+        error @ PdError::Unavailable(_) => Exit::error(exit::CANNOT_CONNECT, error.to_string()),
+    }
 }
 
 /// The answer to [`PdRequest::Status`].

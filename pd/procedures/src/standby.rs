@@ -117,6 +117,7 @@ pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<S
             let replicas = replicas_in_use.filter(|_| !fits).unwrap_or(info.spec.replicas);
             let spec = NamespaceSpec { replicas, ..info.spec.clone() };
             let (mut options, home) = (info.options, home.name.clone());
+            options.from_peers = false;
             options
                 .size_limit
                 .take_if(|_| own.level < flotilla_topology::policy::FormatLevel::FIVE);

@@ -154,6 +154,17 @@ impl Local {
         Ok(wanted.iter().map(body).collect())
     }
 
+    /// Sets `notify-keyspace-events` in one namespace.
+    pub(super) async fn set_events(
+        &self,
+        map: &ClusterMap,
+        name: &str,
+        events: String,
+    ) -> Result<(), String> {
+        let (group, node) = locate(map, name)?;
+        self.ask(map, node, NodeQuery::SetEvents(group.namespace, events)).await
+    }
+
     /// Applies all changes or none.
     pub(super) async fn apply(
         &self,

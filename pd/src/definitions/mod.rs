@@ -31,6 +31,7 @@
 
 mod confirm;
 mod local;
+mod new_copies;
 mod round;
 
 use crate::driver::{DriverHandle, View};
@@ -109,6 +110,9 @@ impl Definitions {
 
     /// Starts rounds whenever this PD leads. A slow peer delays no other.
     pub(crate) async fn run(self: Arc<Self>) {
+        // Dropping the set ends the task.
+        let mut watcher = JoinSet::new();
+        watcher.spawn(self.clone().watch_new_copies());
         let mut rounds = JoinSet::new();
         loop {
             tokio::time::sleep(if self.follows { INTERVAL } else { COMPARE_INTERVAL }).await;

@@ -5,7 +5,9 @@ use crate::driver::View;
 use bytes::Bytes;
 use flotilla_base::clock;
 use flotilla_definitions::merge::{self, Action};
-use flotilla_definitions::messages::{Applied, Bodies, Listed, PdQuery, Scope, decode, encode};
+use flotilla_definitions::messages::{
+    Applied, Bodies, Kind, Listed, PdQuery, Scope, decode, encode,
+};
 use flotilla_definitions::report::{Cause, Comparison, Difference};
 use flotilla_definitions::{Change, Ledger, fingerprint};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
@@ -38,6 +40,13 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
+    /// The peer's `notify-keyspace-events` in a namespace, if its last list has that namespace.
+    pub(super) fn events(&self, namespace: &str) -> Option<String> {
+        let scope = Scope::Namespace(namespace.to_owned(), Kind::Library);
+        let listed = self.listed.iter().find(|it| it.scope == scope && it.ledger.is_some())?;
+        Some(listed.events.clone().unwrap_or_default())
+    }
+
     /// Why the peer's version of a definition could not be stored in the last round.
     pub(super) fn refusal(&self, scope: &Scope, name: &str) -> Option<String> {
         let attempt = self.refused.get(scope)?;

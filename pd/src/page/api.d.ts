@@ -122,7 +122,7 @@ export interface Status {
     level?: number;
     nodes: Member[];
     syncers: Member[];
-    namespaces: { id: number; name: string; synced: boolean }[];
+    namespaces: { id: number; name: string; synced: boolean; split?: object }[];
     groups: Group[];
     peers: { id: number; name: string }[];
   };

@@ -155,7 +155,7 @@ function card(cluster, overview, frame) {
     state = problems.length === 0 ? badge("ok", "healthy")
       : badge(cluster.leaderless.length ? "bad" : "warn", count(problems.length, "problem"));
     detail = `${led} of ${count(map.groups.length, "group")} with a leader, `
-      + `${count(map.namespaces.length, "namespace")}.`;
+      + `${count(map.namespaces.filter((it) => !it.split).length, "namespace")}.`;
   }
   return make("article", { class: "card cluster", "aria-label": `Cluster ${cluster.name}` },
     make("header", {},

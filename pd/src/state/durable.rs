@@ -13,6 +13,7 @@ use super::schedule::operations::Schedule;
 use super::users::UsersRecord;
 use flotilla_topology::api::{NamespaceInfo, NodeInfo, PeerCluster, ReplicaInfo, SyncerInfo};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Incarnation, NamespaceId, ReplicaId};
+use flotilla_topology::policy::Split;
 use flotilla_topology::slot::SlotRange;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -337,6 +338,11 @@ impl Durable {
                 ));
             }
         }
+        for (staging, split) in self.splits() {
+            if self.namespaces.get(&split.target).is_none_or(|it| it.info.is_staging()) {
+                return Err(damaged(&namespace_key(staging), "the target of its split is missing"));
+            }
+        }
         match self.namespaces.keys().next_back() {
             Some(last) if last.0 >= self.counters.namespace => Err(damaged(
                 "counters",
@@ -363,6 +369,11 @@ impl Durable {
         compare(&mut changes, &self.namespaces, &next.namespaces, |id| namespace_key(*id));
         compare(&mut changes, &self.chunks(), &next.chunks(), Clone::clone);
         changes
+    }
+
+    /// All splits, each with its staging namespace.
+    pub(super) fn splits(&self) -> impl Iterator<Item = (NamespaceId, Split)> {
+        self.namespaces.iter().filter_map(|(id, record)| Some((*id, record.info.options.split?)))
     }
 
     /// The peers that have not been removed.
@@ -400,7 +411,7 @@ fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, LoadError> 
     serde_json::from_slice(bytes).map_err(|error| damaged(key, &error.to_string()))
 }
 
-fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+pub(super) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     // Records are plain structs with text keys: writing them as JSON into memory cannot fail.
     serde_json::to_vec(value).expect("records are always valid JSON")
 }

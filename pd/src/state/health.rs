@@ -3,12 +3,13 @@
 //!
 //! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
 //! (`safe_time`), disk space (`disks`), standby PDs (`pds`), the progress of replicas that catch up
-//! (`copies`), and long scripts (`scripts`).
+//! (`copies`), long scripts (`scripts`), and groups that should be split (`large_groups`).
 
 mod archives;
 mod copies;
 mod disks;
 mod lag;
+mod large_groups;
 mod pds;
 mod replicas;
 mod safe_time;
@@ -160,6 +161,7 @@ impl State {
             }
         }
         let unclaimed = self.durable.groups.values().filter(|it| !leaders.contains_key(&it.id));
+        let unclaimed = unclaimed.filter(|it| !self.is_starting_child(it));
         let contacts = |id| in_contact.get(&id).copied().unwrap_or(0);
         unclaimed.filter(|it| contacts(it.id) * 2 <= it.replicas.len()).map(|it| it.id).collect()
     }
@@ -196,6 +198,8 @@ impl State {
         self.schedule_notices(&mut notices);
         self.archive_notices(&mut notices);
         self.size_limit_notices(&mut notices);
+        self.large_group_notices(&mut notices);
+        self.split_notices(&mut notices);
         self.level_notices(&mut notices);
         self.return_notices(&mut notices);
         notices.extend(self.live.definitions.notices.iter().cloned());

@@ -60,6 +60,7 @@ impl State {
     ) -> Result<Done, Refusal> {
         let info = self.find_namespace(namespace)?;
         check_may_sync(namespace, info.options)?;
+        self.check_not_splitting(&info)?;
         if !info.spec.synced {
             refuse!(
                 "namespace `{namespace}` is not synced, so it needs no home: run `flotilla \

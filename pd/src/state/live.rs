@@ -96,6 +96,8 @@ pub(super) struct Live {
     pub wall_ms: u64,
     /// How the definitions differ from those of the peers.
     pub definitions: Arc<super::definitions::Findings>,
+    /// What each namespace that loads from its peers waits for.
+    pub new_copy_waits: Arc<BTreeMap<flotilla_topology::ids::NamespaceId, String>>,
     /// When PD loaded its state.
     pub began_ms: u64,
     /// Nodes that were registered at that time and have not been heard from since.
@@ -120,6 +122,8 @@ pub(super) struct Live {
     pub stopped: super::schedule::rebuild::Stopped,
     /// The scheduler's timers.
     pub rounds: super::schedule::operations::Rounds,
+    /// What this PD leader has seen of each split, by staging namespace.
+    pub splits: BTreeMap<flotilla_topology::ids::NamespaceId, super::splits::SplitActivity>,
     /// Since when each home namespace has been opening or closing.
     pub homes_moving: BTreeMap<flotilla_topology::ids::NamespaceId, u64>,
     /// What the PDs of this cluster say about its return after an automatic failover.

@@ -23,9 +23,12 @@ mod live;
 
 mod members;
 
+mod mixed_slots;
 mod namespaces;
+mod new_copies;
 mod settling;
 mod size_limits;
+mod splits;
 
 mod homes;
 mod incomplete;
@@ -65,6 +68,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) use namespaces::PARTITIONS_MAX;
+pub use new_copies::NewCopyInput;
 pub(crate) use problems::summary;
 pub use returns::ReturnStage;
 pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
@@ -97,6 +101,8 @@ pub struct Bootstrap {
     pub routing: flotilla_topology::routing::Routing,
     /// How it removes expired keys.
     pub expiration: flotilla_topology::policy::Expiration,
+    /// The cluster joins peers that have data, so the databases load from them.
+    pub from_peers: bool,
 }
 
 /// What is configured, not decided.
@@ -194,6 +200,10 @@ pub enum Input {
     },
     /// An operator sets or removes the size limit of a namespace.
     SizeLimit { name: String, max_size: flotilla_topology::api::MaxSize, dry_run: bool },
+    /// An operator's command takes a step in the split of a namespace.
+    Split { name: String, request: flotilla_topology::api::SplitRequest, dry_run: bool },
+    /// About the namespaces that load from their peers.
+    NewCopy(NewCopyInput),
     /// From the replication of definitions.
     Definitions(definitions::DefinitionsInput),
     /// Time passed.
@@ -240,6 +250,7 @@ pub struct State {
 enum Done {
     Plain,
     Registered,
+    Map,
     Namespace(NamespaceInfo),
     Plan {
         lines: Vec<String>,
@@ -298,6 +309,9 @@ impl State {
         };
         durable.peers = links::merged(&stored.peers, &settings.peers, records.is_empty())?;
         levels::assume_old_peers(&mut durable);
+        if durable.meta.incarnation != stored.meta.incarnation {
+            durable.schedule.spoiled_splits.extend(stored.splits().map(|(staging, _)| staging));
+        }
         if settings.schedule.configured && std::mem::take(&mut durable.schedule.paused_by_upgrade) {
             durable.schedule.rules.paused = false;
         }
@@ -355,6 +369,10 @@ impl State {
             Input::SizeLimit { name, max_size, dry_run } => {
                 next.set_size_limit(&name, max_size, dry_run).map(Some)
             }
+            Input::Split { name, request, dry_run } => {
+                next.split_request(&name, request, dry_run).map(Some)
+            }
+            Input::NewCopy(input) => next.take_new_copy(input).map(Some),
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
             Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
@@ -372,7 +390,13 @@ impl State {
             next = self.clone();
             next.live.now_ms = now_ms;
         }
-        next.upkeep();
+        // A change of a split can fill most of a transaction. The driver ticks right after it.
+        if next.splits().eq(self.splits()) {
+            next.upkeep();
+        }
+        if Arc::ptr_eq(&next.durable, &self.durable) {
+            next.advance_splits();
+        }
         if Arc::ptr_eq(&next.durable, &self.durable) {
             next.advance_operations();
         }
@@ -565,6 +589,7 @@ impl State {
         self.follow_spared();
         self.prefer_reachable_leaders();
         self.tend_tenures();
+        self.mark_spoiled_splits();
         self.finish_recoveries();
         self.forget_former();
         self.rebuild_lost();
@@ -611,6 +636,7 @@ impl State {
         Response::from(match done {
             Done::Plain => PdResponse::Done,
             Done::Registered => PdResponse::Registered { map: Box::new((*self.map).clone()) },
+            Done::Map => PdResponse::Map { map: Box::new((*self.map).clone()) },
             Done::Namespace(namespace) => PdResponse::Namespace { namespace },
             Done::Plan { lines, done } => PdResponse::LinkPlan { lines, done },
             Done::Recovery(plan) => PdResponse::Recovery { plan },

@@ -26,6 +26,10 @@ pub const NAMESPACES_MAX: usize = 256;
 /// Namespaces that a refusal names at most.
 const NAMED_MAX: usize = 32;
 
+/// How a synced namespace gets another number of partitions.
+pub(super) const REGION_BY_REGION: &str =
+    "change its partitions region by region with --from-peers, as in docs/operate/scaling.md";
+
 impl State {
     /// Creates a namespace. A request without `options` accepts whichever an existing one has,
     /// and one without a size limit accepts any limit.
@@ -41,10 +45,11 @@ impl State {
         self.check_options(&spec, options.unwrap_or_default())?;
         let mut existing = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(existing) = existing.find(|info| info.spec.name == spec.name) {
+            self.check_not_staging(existing)?;
             options.map_or(Ok(()), |options| check_fixed_options(existing, options))?;
             if existing.spec == spec {
-                let others = existing.options.without_size_limit();
-                if options.is_some_and(|options| options.without_size_limit() != others) {
+                let others = existing.options.of_level_two();
+                if options.is_some_and(|options| options.of_level_two() != others) {
                     refuse!(
                         "namespace `{0}` exists with other options: change them with `flotilla \
                          namespace colocate {0}` or `flotilla namespace publish {0}`",
@@ -79,27 +84,36 @@ impl State {
             }
             refuse!(
                 "namespace `{0}` exists with {1} partitions, {2} replicas, synced = {3}: use the \
-                 same settings, choose another name, or drop it first \
-                 (`flotilla namespace drop {0}`)",
+                 same settings, choose another name, or {4}",
                 has.name,
                 has.partitions,
                 has.replicas,
-                has.synced
+                has.synced,
+                how_to_change(has, &spec)
             );
+        }
+        if options.is_some_and(|options| options.from_peers) {
+            self.check_from_peers(&spec)?;
         }
         if spec.name == "0" {
             refuse!("a namespace cannot be named `0`: SELECT 0 chooses `{DEFAULT_NAMESPACE}`");
         }
-        let groups = self.durable.groups.len() + spec.partitions as usize;
+        self.check_group_limits(spec.partitions)?;
+        self.check_no_foreign_replicas()?;
+        let placed = self.place_groups(&spec)?;
+        Ok(self.write_namespace(spec, options.unwrap_or_default(), placed))
+    }
+
+    /// Refuses one more namespace with so many groups, if the cluster would have too many.
+    pub(super) fn check_group_limits(&self, partitions: u32) -> Result<(), Refusal> {
+        let groups = self.durable.groups.len() + partitions as usize;
         if groups > GROUPS_MAX || self.durable.namespaces.len() >= NAMESPACES_MAX {
             refuse!(
                 "a cluster can have at most {GROUPS_MAX} groups and {NAMESPACES_MAX} namespaces: \
                  use fewer partitions, or drop a namespace (`flotilla namespace drop NAME`)"
             );
         }
-        self.check_no_foreign_replicas()?;
-        let placed = self.place_groups(&spec)?;
-        Ok(self.write_namespace(spec, options.unwrap_or_default(), placed))
+        Ok(())
     }
 
     fn check_options(
@@ -130,8 +144,10 @@ impl State {
         check_name("namespace", name)?;
         let all = self.durable.namespaces.values().map(|record| &record.info);
         if let Some(info) = all.clone().find(|info| info.spec.name == name) {
+            self.check_not_staging(info)?;
             return Ok(info.clone());
         }
+        let all = all.filter(|info| !info.is_staging());
         let known = join_names(all.map(|info| info.spec.name.as_str()).take(NAMED_MAX));
         refuse!("there is no namespace `{name}`; known namespaces: {known}");
     }
@@ -149,6 +165,9 @@ impl State {
         options.publish = publish.unwrap_or(options.publish);
         self.check_options(&info.spec, options)?;
         let colocates = options.colocated && !info.options.colocated;
+        if colocates {
+            self.check_not_splitting(&info)?;
+        }
         if colocates && self.map.policy(info.id).shipped_level < FormatLevel::TWO {
             refuse!(
                 "colocating the synced namespace `{name}` would stop its links: upgrade every \
@@ -159,7 +178,11 @@ impl State {
             let record = self.durable_mut().namespaces.get_mut(&info.id);
             record.expect("it was found just above").info.options = options;
         }
-        Ok(Done::Plan { lines: what_options_mean(&info, options), done: !dry_run })
+        let mut lines = what_options_mean(&info, options);
+        if colocated == Some(false) && (dry_run || info.options.colocated) {
+            lines.extend(self.mixed_slots_lines(&info));
+        }
+        Ok(Done::Plan { lines, done: !dry_run })
     }
 
     /// Refuses to allocate ids while a node uses some that this PD never allocated.
@@ -240,7 +263,7 @@ impl State {
             .collect()
     }
 
-    fn write_namespace(
+    pub(super) fn write_namespace(
         &mut self,
         spec: NamespaceSpec,
         options: NamespaceOptions,
@@ -293,6 +316,7 @@ impl State {
             return Ok(Done::Plan { lines, done: !dry_run });
         }
         check_may_sync(name, info.options)?;
+        self.check_has_no_split(&info)?;
         let lines = self.what_sync_means(&info);
         if !dry_run {
             let record = self.durable_mut().namespaces.get_mut(&info.id);
@@ -356,6 +380,7 @@ impl State {
     pub(super) fn stays_here(&self) -> Option<String> {
         let unsynced = self.durable.namespaces.values().filter(|record| !record.info.spec.synced);
         let unsynced = unsynced.filter(|record| record.info.options.expiration.is_consistent());
+        let unsynced = unsynced.filter(|record| !record.info.is_staging());
         let names: Vec<&str> = unsynced.map(|record| record.info.spec.name.as_str()).collect();
         if names.is_empty() {
             return None;
@@ -378,13 +403,24 @@ impl State {
                  namespace home {name} CLUSTER --manual`"
             );
         }
+        self.check_split_allows_drop(id)?;
+        if let Some((staging, split)) = self.split_of(id) {
+            self.drop_staging(staging, split);
+        }
+        self.remove_namespace(id);
+        Ok(Done::Plain)
+    }
+
+    /// Removes a namespace with its groups, whose data the nodes then delete.
+    pub(super) fn remove_namespace(&mut self, id: NamespaceId) {
+        self.live.splits.remove(&id);
         let durable = self.durable_mut();
+        durable.schedule.spoiled_splits.remove(&id);
         durable.namespaces.remove(&id);
         durable.groups.retain(|_, group| group.namespace != id);
         self.forget_rules();
         let left = self.durable.clone();
         self.live.forget_groups(|group| !left.groups.contains_key(&group));
-        Ok(Done::Plain)
     }
 
     /// Creates `default` and the databases once as many nodes are alive as are expected.
@@ -403,7 +439,8 @@ impl State {
             self.settings.bootstrap;
         let synced = self.durable.present_peers().next().is_some();
         let spec = |name: String, partitions| NamespaceSpec { name, partitions, replicas, synced };
-        let options = NamespaceOptions::COLOCATED;
+        let mut options = NamespaceOptions::COLOCATED;
+        options.from_peers = synced && self.settings.bootstrap.from_peers;
         if databases > 1 {
             // Before `default` exists, because that ends the bootstrap.
             self.check_options(&spec("1".to_owned(), 1), options)?;
@@ -411,6 +448,7 @@ impl State {
         let default = spec(DEFAULT_NAMESPACE.to_owned(), partitions);
         let mut own = NamespaceOptions::default();
         (own.colocated, own.routing, own.expiration) = (colocated, routing, expiration);
+        own.from_peers = options.from_peers;
         self.create_namespace(default, (!own.is_default()).then_some(own))?;
         for name in (1..databases).map(|number| number.to_string()) {
             // An operator may have created it already, with other settings.
@@ -444,9 +482,26 @@ impl State {
 }
 
 /// The placement of one group.
-struct Placed {
-    nodes: Vec<String>,
-    leader: String,
+pub(super) struct Placed {
+    pub nodes: Vec<String>,
+    pub leader: String,
+}
+
+/// How a namespace gets other partitions or replicas without losing its data.
+fn how_to_change(has: &NamespaceSpec, wanted: &NamespaceSpec) -> String {
+    let NamespaceSpec { name, partitions, replicas, .. } = wanted;
+    if *partitions == has.partitions {
+        format!("change it with `flotilla namespace alter {name} --replicas {replicas}`")
+    } else if has.synced {
+        REGION_BY_REGION.to_owned()
+    } else if partitions.is_multiple_of(has.partitions) {
+        format!("grow it with `flotilla namespace split {name} --partitions {partitions}`")
+    } else {
+        format!(
+            "grow it to a multiple of {} with `flotilla namespace split {name} --partitions N`",
+            has.partitions
+        )
+    }
 }
 
 /// Refuses to change the options that decide how rows are stored.

@@ -13,6 +13,7 @@ use super::users::UsersRecord;
 use super::{REVISIONS_PER_LIFE, Settings};
 use flotilla_topology::api::{ClusterMap, GroupInfo, NodeInfo, PeerCluster, SyncerInfo};
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId};
+use flotilla_topology::policy::SplitPhase;
 use std::collections::BTreeMap;
 
 /// How many ids are skipped, because they may have been allocated after the map was written.
@@ -131,10 +132,15 @@ fn namespaces(map: &ClusterMap) -> Result<BTreeMap<NamespaceId, NamespaceRecord>
             return Err(LoadError::Map(why));
         }
         let home = map.home_of(info.id).cloned();
-        all.insert(
-            info.id,
-            NamespaceRecord { info: info.clone(), first_group, home, forced_policy: None },
-        );
+        let mut info = info.clone();
+        // A later map may have swapped the groups. A pause with the old attempt thaws no parent
+        // that was frozen since, and PD ends it according to what the nodes report.
+        if let Some(split) = &mut info.options.split
+            && split.phase == SplitPhase::Copying
+        {
+            split.phase = SplitPhase::Pausing;
+        }
+        all.insert(info.id, NamespaceRecord { info, first_group, home, forced_policy: None });
     }
     Ok(all)
 }

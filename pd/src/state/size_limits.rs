@@ -100,7 +100,10 @@ impl State {
         }
     }
 
-    fn groups_of_record(&self, record: &NamespaceRecord) -> impl Iterator<Item = &GroupRecord> {
+    pub(super) fn groups_of_record(
+        &self,
+        record: &NamespaceRecord,
+    ) -> impl Iterator<Item = &GroupRecord> {
         let end = GroupId(record.first_group.0 + record.info.spec.partitions);
         self.durable.groups.range(record.first_group..end).map(|(_, group)| group)
     }

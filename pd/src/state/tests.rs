@@ -28,6 +28,8 @@ mod levels;
 
 mod namespaces;
 
+mod new_copies;
+
 mod peers;
 
 mod rebuild;
@@ -41,6 +43,10 @@ mod schedule;
 mod size_limits;
 
 mod speakers;
+
+mod split_advice;
+
+mod splits;
 
 mod stuck;
 
@@ -69,6 +75,7 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             databases: 1,
             routing: Default::default(),
             expiration: Default::default(),
+            from_peers: false,
         },
         // Tests that are not about moves keep their spare nodes empty.
         schedule: ScheduleSettings {

@@ -160,7 +160,7 @@ fn map_facts(facts: &mut Facts, status: &ClusterStatus) {
     facts.insert("level".to_owned(), Fact::new(Severity::Info, level));
     let incarnation = format!("The cluster is now at incarnation {}.", map.incarnation);
     facts.insert("incarnation".to_owned(), Fact::new(Severity::Info, incarnation));
-    for namespace in &map.namespaces {
+    for namespace in map.served_namespaces() {
         let name = &namespace.spec.name;
         let not = if namespace.spec.synced { "" } else { "not " };
         let fact = Fact {
@@ -169,6 +169,8 @@ fn map_facts(facts: &mut Facts, status: &ClusterStatus) {
             ..Fact::new(Severity::Info, format!("Namespace `{name}` is now {not}synced."))
         };
         facts.insert(format!("namespace {}", namespace.id), fact);
+        let split = format!("Namespace `{name}` now has {} partitions.", namespace.spec.partitions);
+        facts.insert(format!("partitions {}", namespace.id), Fact::new(Severity::Info, split));
     }
 }
 

@@ -6,6 +6,8 @@ mod overview;
 mod peers;
 mod stakes;
 
+pub(crate) use peers::ask as peer_status;
+
 use crate::driver::DriverHandle;
 use crate::time_series::{self, EVENTS_KEPT, Recorder, Row, Window};
 use axum::Router;

@@ -136,7 +136,7 @@ async fn look(pds: Vec<Client>, wanted: Arc<Notify>, seen: watch::Sender<Option<
 }
 
 /// All at once, so that one that is dead does not hide the one that leads.
-async fn ask(pds: &[Client]) -> Result<Status, String> {
+pub(crate) async fn ask(pds: &[Client]) -> Result<Status, String> {
     let mut answers: FuturesUnordered<_> = pds.iter().map(ask_one).collect();
     let mut error = "no address of its PD is known".to_owned();
     while let Some(answer) = answers.next().await {

@@ -87,7 +87,7 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
         Some((other.current().is_some(), received.max(delivered)?, &other.name))
     });
     let safest = safe_times.max();
-    let namespaces = own.iter().flat_map(|status| &status.map.namespaces);
+    let namespaces = own.iter().flat_map(|status| status.map.served_namespaces());
     let (synced, unsynced): (Vec<_>, Vec<_>) = namespaces.partition(|it| it.spec.synced);
     let has_peer = |status: &Status| status.map.peers.iter().any(|peer| peer.counts());
     let replicated = own.is_none_or(|status| has_peer(status) && !synced.is_empty());
@@ -107,7 +107,8 @@ fn cluster_stake(lost: &ClusterView, all: &[ClusterView], rpo: Option<f64>) -> C
         conditions.all(|it| it.reasons(Question::Survive, Answer::Warn).next().is_some())
     };
     let last_copy = all.len() > 1 && synced.iter().any(|info| is_last(&info.spec.name));
-    let known = all.iter().filter_map(ClusterView::current).flat_map(|it| &it.map.namespaces);
+    let known =
+        all.iter().filter_map(ClusterView::current).flat_map(|it| it.map.served_namespaces());
     let mut defects = known.filter_map(|info| regions.defect(lost.id, &info.spec.name));
     let outdated = defects.find(|it| {
         matches!(it, Defect::CutOff | Defect::LostState | Defect::Rewinding | Defect::Incomplete)

@@ -35,6 +35,12 @@ pub struct Call<R = PdRequest> {
     /// Needs format level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_size: Option<super::MaxSize>,
+    /// A step of a split, sent like `max_size`. Needs format level 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split: Option<super::SplitRequest>,
+    /// Lets a new copy serve before its peers have filled it. Sent like `max_size`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub end_loading: bool,
     /// The calling syncer's part of [`Facts::reached_caps`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reached_caps: BTreeMap<String, u64>,
@@ -56,6 +62,8 @@ impl<R> Call<R> {
             checkpoints: Vec::new(),
             load: None,
             max_size: None,
+            end_loading: false,
+            split: None,
             reached_caps: BTreeMap::new(),
             base,
         }

@@ -45,8 +45,9 @@ impl ClusterMap {
         Policy {
             level: self.level,
             shipped_level: peers.map_or(self.level, |peers| peers.min(self.level)),
-            options: info.map(|info| info.options.without_size_limit()).unwrap_or_default(),
-            loading: self.home_of(namespace).is_some_and(|it| it.is_loading(self.incarnation)),
+            options: info.map(|info| info.options.of_level_two()).unwrap_or_default(),
+            loading: info.is_some_and(|info| info.options.from_peers)
+                || self.home_of(namespace).is_some_and(|it| it.is_loading(self.incarnation)),
             ..Policy::UNRESTRICTED
         }
     }

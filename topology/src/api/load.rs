@@ -48,6 +48,12 @@ pub struct NodeLoad {
     /// The snapshots that it is sending.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub snapshots: Vec<super::SentSnapshot>,
+    /// The part of its replicas in splits.
+    #[serde(skip_serializing_if = "super::SplitReport::is_empty")]
+    pub splits: super::SplitReport,
+    /// Its recent requests that mix slots; `None` from releases before 0.5.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mixed_slots: Option<super::MixedSlots>,
 }
 
 /// A script that has run for a second or more. Its group takes no other write meanwhile.

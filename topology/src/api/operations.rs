@@ -50,6 +50,11 @@ pub enum OperationKind {
         /// The node that is short of space.
         node: String,
     },
+    /// Gives a namespace more groups. It ends with their swap. Needs format level 5.
+    Split {
+        /// The namespace's name.
+        namespace: String,
+    },
     /// A kind of a later release.
     #[serde(other)]
     Unknown,
@@ -79,6 +84,7 @@ impl fmt::Display for OperationKind {
             }
             Self::ForceRecover => write!(out, "force-recover groups"),
             Self::FreeSpace { node } => write!(out, "free space on node {node}"),
+            Self::Split { namespace } => write!(out, "split namespace {namespace}"),
             Self::Unknown => write!(out, "unknown operation"),
         }
     }
@@ -330,7 +336,7 @@ mod tests {
         let operation: Operation = serde_json::from_str(&freeing).unwrap();
         assert_eq!(operation.kind, OperationKind::FreeSpace { node: "n1".into() });
         assert_eq!(serde_json::to_string(&operation).unwrap(), freeing);
-        let later: Operation = serde_json::from_str(&text.replace("drain", "split")).unwrap();
+        let later: Operation = serde_json::from_str(&text.replace("drain", "later")).unwrap();
         assert_eq!((later.kind, later.done), (OperationKind::Unknown, 2));
     }
 

@@ -94,7 +94,7 @@ impl ClusterMap {
         Some(text)
     }
 
-    /// The sizes of all namespaces, in the order of the map, given those of the groups.
+    /// The sizes of the served namespaces, in the order of the map, given those of the groups.
     pub fn namespace_sizes(&self, groups: &[GroupLoad]) -> Vec<NamespaceSize> {
         let reported: BTreeMap<_, _> = groups.iter().map(|it| (it.group, it.bytes)).collect();
         let mut totals: BTreeMap<NamespaceId, (u64, u32)> = BTreeMap::new();
@@ -105,7 +105,7 @@ impl ClusterMap {
                 None => *unreported += 1,
             }
         }
-        let sizes = self.namespaces.iter().map(|info| {
+        let sizes = self.served_namespaces().map(|info| {
             let (bytes, unreported_groups) = totals.get(&info.id).copied().unwrap_or_default();
             let limit = info.options.size_limit;
             NamespaceSize {
@@ -117,39 +117,6 @@ impl ClusterMap {
             }
         });
         sizes.collect()
-    }
-}
-
-/// The JSON of a namespace has its limit beside `options`, not inside. Peers and tools of earlier
-/// releases ignore an unknown field of a namespace, but refuse an unknown option.
-pub(super) mod beside_options {
-    use super::SizeLimit;
-    use crate::policy::NamespaceOptions;
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    #[derive(Serialize, Deserialize)]
-    struct Fields {
-        #[serde(default, skip_serializing_if = "NamespaceOptions::is_default")]
-        options: NamespaceOptions,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        size_limit: Option<SizeLimit>,
-    }
-
-    pub fn serialize<S: Serializer>(all: &NamespaceOptions, out: S) -> Result<S::Ok, S::Error> {
-        Fields { options: all.without_size_limit(), size_limit: all.size_limit }.serialize(out)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<NamespaceOptions, D::Error> {
-        let Fields { options, size_limit } = Fields::deserialize(input)?;
-        Ok(NamespaceOptions { size_limit, ..options })
-    }
-}
-
-impl crate::policy::NamespaceOptions {
-    /// The options that every release since format level 2 can read.
-    #[must_use]
-    pub fn without_size_limit(self) -> Self {
-        Self { size_limit: None, ..self }
     }
 }
 

@@ -104,7 +104,7 @@ impl Regions<'_> {
     ) -> Vec<Consequence> {
         let mut folded: Vec<(Finding, Vec<&str>)> = Vec::new();
         let mut namespaces: Vec<&str> = Vec::new();
-        for info in self.statuses.values().flat_map(|status| &status.map.namespaces) {
+        for info in self.statuses.values().flat_map(|status| status.map.served_namespaces()) {
             let name = &info.spec.name;
             if self.is_affected(at, change, name) && !namespaces.contains(&name.as_str()) {
                 namespaces.push(name);

@@ -69,6 +69,8 @@ pub enum Defect {
     Unconfirmed,
     /// It has lost rows, as in a repair or a forced recovery, and no peer has refilled it yet.
     Incomplete,
+    /// It was created with `--from-peers`, and answers `-LOADING` until they have filled it.
+    Loading,
 }
 
 /// What is asked of a copy.
@@ -118,6 +120,7 @@ impl Defect {
             Defect::Rewinding   => [No,   No,   No,   No,   No,   No,   Warn, No],
             Defect::LostState   => [No,   No,   No,   No,   No,   No,   No,   No],
             Defect::Incomplete  => [No,   No,   No,   No,   Warn, No,   No,   No],
+            Defect::Loading     => [Yes,  No,   No,   No,   No,   No,   No,   No],
             Defect::Suspect     => [Yes,  Yes,  No,   Yes,  Warn, No,   No,   Warn],
             Defect::Unreported  => [Yes,  Yes,  No,   Yes,  No,   No,   Warn, Yes],
             Defect::Stalled     => [Yes,  No,   No,   Yes,  No,   Yes,  Yes,  Yes],
@@ -152,6 +155,7 @@ impl fmt::Display for Defect {
             Defect::LostState => "was wiped, restored or created again",
             Defect::Rewinding => "has not finished its rejoin",
             Defect::Incomplete => "has an incomplete copy",
+            Defect::Loading => "is still loading its new copy",
             Defect::Fenced => "is fenced",
             Defect::Absent => "lacks the namespace",
             Defect::Suspect => "was wiped or restored, by the last report of its syncer",

@@ -162,7 +162,7 @@ impl Regions<'_> {
 
     fn stopped(&self, home: ClusterId, namespace: &str) -> Option<Finding> {
         let (cause, remedy) = match self.condition(home, namespace).cause(Question::Write)? {
-            Defect::Unreported | Defect::Standby | Defect::Opening => {
+            Defect::Unreported | Defect::Standby | Defect::Opening | Defect::Loading => {
                 self.awaited(home, namespace)?
             }
             Defect::NoLease => self.lacks_votes(home, namespace)?,

@@ -11,6 +11,7 @@ mod crisis;
 mod history;
 mod incomplete;
 mod loss;
+mod new_copy;
 mod next_step;
 mod observe;
 mod remedy;
@@ -26,6 +27,7 @@ pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
 pub use history::{AtRisk, History};
 pub use loss::Takeover;
+pub use new_copy::NotFilled;
 pub use next_step::NextStep;
 pub use remedy::{Action, Remedy};
 pub use summary::{Severity, Statement, Summary};
@@ -131,7 +133,9 @@ impl<'a> Regions<'a> {
     /// The names of some namespaces of any cluster, each once.
     fn namespaces(&self, is_wanted: impl Fn(&NamespaceInfo) -> bool) -> Vec<&'a str> {
         let mut names: Vec<&'a str> = Vec::new();
-        for info in self.statuses.values().copied().flat_map(|status| &status.map.namespaces) {
+        for info in
+            self.statuses.values().copied().flat_map(|status| status.map.served_namespaces())
+        {
             if is_wanted(info) && !names.contains(&info.spec.name.as_str()) {
                 names.push(&info.spec.name);
             }

@@ -1,4 +1,5 @@
 mod after;
+mod new_copy;
 mod takeovers;
 
 use super::*;
@@ -100,6 +101,7 @@ fn every_state_of_a_copy_answers_every_question() {
         Leaderless:  "- - - + - - + -", health(&mut east).leaderless.push(GROUP);
         LostState:   "- - - - - - - -", stop_link(&mut east, LinkState::Refused, SenderRolledBack);
         Incomplete:  "- - - - ? - - -", east.facts.incomplete.push(IncompleteGroup::new(GROUP, false));
+        Loading:     "+ - - - - - - -", east.map.namespaces[0].options.from_peers = true;
         Suspect:     "+ + - + ? - - ?", stop_link(&mut east, LinkState::Disconnected, SenderRolledBack);
         Unreported:  "+ + - + - - ? +", east.facts.store_lost = true;
         Stalled:     "+ - - + - + + +", east.facts.stalled.push(GROUP);

@@ -2,6 +2,7 @@
 
 use super::deletions::{self, Deletion};
 use super::segment::Part;
+use super::splits::SPLIT_FORMAT;
 use super::staleness::Staleness;
 use crate::cluster::Directories;
 use crate::error::Result;
@@ -11,7 +12,8 @@ use crate::store::Store;
 use flotilla_group::messages::backup::Position;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{ClusterId, GroupId, LogId};
+use flotilla_topology::ids::{ClusterId, GroupId, LogId, NamespaceId};
+use flotilla_topology::slot::SlotRange;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,6 +88,19 @@ pub struct Chain {
     /// The times at which a restore into the group began (true) or ended (false).
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restoring: BTreeMap<u64, bool>,
+    /// Set if it continues the chain of a group that was split.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub descent: Option<Descent>,
+}
+
+/// The part of another chain that a chain continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Descent {
+    /// The id of the parent's chain.
+    pub parent: u64,
+    /// The slots of the child.
+    pub slots: SlotRange,
 }
 
 /// Whether a chain continues.
@@ -98,6 +113,8 @@ pub enum ChainState {
     Broken,
     /// Its namespace was dropped, or is no longer archived.
     Dropped,
+    /// Its group was split, and the chains of the children continue it.
+    Split,
 }
 
 /// A base, and the chains that continue it.
@@ -149,6 +166,12 @@ impl Base {
         store.folder(&format!("bases/{id:016x}"))
     }
 
+    /// Whether its manifest is readable and lists a namespace. Chains know only names.
+    pub(crate) async fn has_namespace(&self, store: &Store, id: NamespaceId) -> bool {
+        let manifest = self.manifest(store).await;
+        manifest.is_ok_and(|manifest| manifest.namespaces.iter().any(|it| it.id == id))
+    }
+
     /// Reads its manifest.
     pub async fn manifest(&self, store: &Store) -> Result<Manifest> {
         let folder = Base::folder(store, self.id);
@@ -185,13 +208,27 @@ impl Catalog {
     /// The catalog at a location, if there is one.
     pub async fn find(store: &Store) -> Result<Option<Catalog>> {
         let file = store.find(CATALOG).await?;
-        file.map(|file| file::from_json(&file).map_err(|why| store.damaged(CATALOG, why)))
+        file.map(|file| Catalog::decode(&file).map_err(|why| store.damaged(CATALOG, why)))
             .transpose()
     }
 
-    /// The chains that continue a base.
+    pub(crate) fn decode(file: &[u8]) -> std::result::Result<Catalog, String> {
+        file::from_json_in(file::VERSION..=SPLIT_FORMAT, file)
+    }
+
+    /// The chains that continue a base. Its last descendants stand for a chain that was split.
     pub fn chains_of<'c>(&'c self, base: &'c Base) -> impl Iterator<Item = &'c Chain> + Clone {
-        self.chains.iter().filter(|chain| base.chains.contains(&chain.id))
+        self.chains
+            .iter()
+            .filter(move |it| it.state != ChainState::Split && self.continues(base, it))
+    }
+
+    /// The groups that continue the newest base of a namespace. A split may have replaced them.
+    pub(crate) fn last_groups(&self, name: &str) -> Vec<GroupId> {
+        let is_live = |it: &&Chain| it.namespace == name && it.state != ChainState::Dropped;
+        let groups =
+            |base: &Base| Vec::from_iter(self.chains_of(base).filter(is_live).map(|it| it.group));
+        self.bases.iter().rev().map(groups).find(|it| !it.is_empty()).unwrap_or_default()
     }
 
     /// For each namespace of a base, the last time that can be restored from that base.
@@ -227,7 +264,7 @@ impl Catalog {
         self.chains.iter().filter(|chain| chain.state == ChainState::Open)
     }
 
-    fn chain(&mut self, id: u64) -> Option<&mut Chain> {
+    pub(super) fn chain(&mut self, id: u64) -> Option<&mut Chain> {
         let index = self.chains.binary_search_by_key(&id, |chain| chain.id).ok()?;
         self.chains.get_mut(index)
     }
@@ -244,6 +281,7 @@ impl Catalog {
             complete_ms: at.time_ms,
             state: ChainState::Open,
             restoring: BTreeMap::new(),
+            descent: None,
         });
     }
 
@@ -277,7 +315,7 @@ impl Catalog {
 
     /// Whether the newest base is continued by a chain.
     pub(crate) fn has_base_for(&self, chain: &Chain) -> bool {
-        self.bases.last().is_some_and(|base| base.chains.contains(&chain.id))
+        self.bases.last().is_some_and(|base| self.continues(base, chain))
     }
 
     /// Whether a base that has been copied can be listed; `None` if it never can.
@@ -302,8 +340,10 @@ impl Catalog {
         let needed: BTreeSet<u64> =
             newest.into_values().chain(old().next_back().map(|it| it.id)).collect();
         self.bases.retain(|base| base.time_ms > from_ms || needed.contains(&base.id));
-        let used: BTreeSet<u64> = self.bases.iter().flat_map(|it| &it.chains).copied().collect();
+        let is_used = |chain: &&Chain| self.bases.iter().any(|base| self.continues(base, chain));
+        let used: BTreeSet<u64> = self.chains.iter().filter(is_used).map(|it| it.id).collect();
         self.chains.retain(|chain| chain.state == ChainState::Open || used.contains(&chain.id));
+        self.forget_pruned_splits();
     }
 }
 

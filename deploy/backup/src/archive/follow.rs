@@ -7,6 +7,8 @@
 //! An idle archive replaces its catalog every 10 s, or every quarter of `--max-lag` if that is
 //! less.
 
+mod splits;
+
 use super::catalog::{Base, CATALOG, Catalog, ChainState};
 use super::segment::{Part, Segment};
 use super::takeover::{adopt_segments, take_over};
@@ -15,13 +17,13 @@ use crate::cluster::{self, Cluster, Directories, LEADER_TIMEOUT};
 use crate::error::{Error, Result, blocking};
 use crate::log::{self, GROUP_TIMEOUT, POLLS_AT_ONCE, Tail, Warnings};
 use crate::store::Store;
-use crate::{base, file};
+use crate::{base, file, lineage};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Hold, Step};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use futures::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -84,7 +86,7 @@ pub async fn follow(
 }
 
 fn archived<'m>(map: &'m ClusterMap, names: &[String]) -> Vec<&'m NamespaceInfo> {
-    map.namespaces.iter().filter(|it| names.is_empty() || names.contains(&it.spec.name)).collect()
+    map.served_namespaces().filter(|it| names.is_empty() || names.contains(&it.spec.name)).collect()
 }
 
 enum BaseState {
@@ -138,6 +140,12 @@ impl Writer<'_> {
                 () = tokio::time::sleep_until(began + pause) => {}
             }
         }
+        self.cluster.refresh().await;
+        let map = self.cluster.map();
+        // The last writes may be in the children of a split, and one round only moves to those.
+        if self.catalog.open_chains().any(|chain| cluster::is_retired(&map, chain.group)) {
+            failed = self.round(failed).await.is_err();
+        }
         self.holds_moved = None;
         self.round(failed).await.map(drop)
     }
@@ -158,11 +166,12 @@ impl Writer<'_> {
         if is_whole {
             self.all_followed = Instant::now();
         }
-        if is_whole || self.all_followed.elapsed() >= LEAVE_OUT_AFTER {
+        // A move to the children of a split takes a round, however long the interval is.
+        if is_whole || self.all_followed.elapsed() >= LEAVE_OUT_AFTER + self.options.interval {
             self.start_base(&map);
         }
         let last_segment = self.catalog.last_segment;
-        let more = self.poll_all().await?;
+        let more = self.poll_all(&map).await?;
         let settled = self.settle_base(&map, more);
         let interval = log::hold_interval(self.options.lag_max);
         let moves_holds = self.holds_moved.is_none_or(|at| at.elapsed() >= interval);
@@ -219,20 +228,31 @@ impl Writer<'_> {
             wanted.extend(groups.iter().map(|group| (group.id, namespace.spec.name.as_str())));
         }
         let (cluster, archive) = (self.cluster, self.catalog.id);
+        let (mut started, mut is_whole) = (false, true);
         for chain in self.catalog.open_chains().cloned().collect::<Vec<_>>() {
             if wanted.get(&chain.group) == Some(&chain.namespace.as_str()) {
                 wanted.remove(&chain.group);
                 continue;
             }
-            // If this fails, the status reports the hold as late.
-            let _ = cluster
-                .step(chain.group, Step::Release { archive, dry_run: false }, GROUP_TIMEOUT)
-                .await;
-            self.catalog.end_chain(chain.id, ChainState::Dropped, wall_ms());
+            let children =
+                Vec::from_iter(lineage::successors(map, chain.group).iter().map(|it| it.id));
+            if children.iter().any(|child| wanted.contains_key(child)) {
+                // Their chains start when this one has the rest of its log.
+                wanted.retain(|group, _| !children.contains(group));
+                is_whole = false;
+                continue;
+            }
+            for group in children.into_iter().chain([chain.group]) {
+                // If this fails, the status reports the hold as late.
+                let _ = cluster
+                    .step(group, Step::Release { archive, dry_run: false }, GROUP_TIMEOUT)
+                    .await;
+            }
+            let state = self.ending_of(map, &chain).await;
+            self.catalog.end_chain(chain.id, state, wall_ms());
         }
         let groups: Vec<_> = wanted.keys().copied().collect();
         let answers = log::hold(cluster, &groups, &self.new_hold(), GROUP_TIMEOUT).await;
-        let (mut started, mut is_whole) = (false, true);
         // A new archive that the cluster refuses will not work later either.
         if self.catalog.last_chain == 0
             && let Some(Err(error)) = answers.iter().find(|it| matches!(it, Err(Error::Refused(_))))
@@ -307,15 +327,17 @@ impl Writer<'_> {
             Some(false) | None => not_before += BASE_RETRY_PAUSE,
         }
         let keep_ms = self.options.keep.and_then(|keep| u64::try_from(keep.as_millis()).ok());
-        let namespaces = archived(map, &self.options.namespaces).into_iter();
-        let groups = namespaces.flat_map(|it| cluster::groups_of(map, it)).map(|group| group.id);
-        self.catalog
-            .prune(wall_ms().saturating_sub(keep_ms.unwrap_or(u64::MAX)), &groups.collect());
+        let mut groups = BTreeSet::new();
+        for namespace in archived(map, &self.options.namespaces) {
+            groups.extend(map.groups_of(namespace.id).map(|group| group.id));
+            groups.extend(self.catalog.last_groups(&namespace.spec.name));
+        }
+        self.catalog.prune(wall_ms().saturating_sub(keep_ms.unwrap_or(u64::MAX)), &groups);
         self.base = BaseState::Idle { not_before };
         true
     }
 
-    async fn poll_all(&mut self) -> Result<bool> {
+    async fn poll_all(&mut self, map: &ClusterMap) -> Result<bool> {
         let (cluster, archive) = (self.cluster, self.catalog.id);
         let chains: Vec<_> = self.catalog.open_chains().cloned().collect();
         let polls = chains.iter().map(|chain| async move {
@@ -323,12 +345,19 @@ impl Writer<'_> {
         });
         let mut polls = stream::iter(polls).buffer_unordered(POLLS_AT_ONCE);
         let (mut parts, mut pending_bytes, mut any_more) = (Vec::new(), 0, false);
+        let mut ended = Vec::new();
         while let Some((chain, polled)) = polls.next().await {
             match polled {
                 Ok(Some(Tail { end, entries, bytes, more, restoring })) => {
                     // Segments do not record this, so it is stored before them.
                     if self.catalog.note_restoring(chain.id, &restoring) {
                         self.save().await?;
+                    }
+                    match (cluster::is_retired(map, chain.group), more) {
+                        // No base leaves out a namespace whose parents are still being read.
+                        (true, true) => self.all_followed = Instant::now(),
+                        (true, false) => ended.push(chain),
+                        (false, _) => {}
                     }
                     parts.push(Part { chain: chain.id, end, entries });
                     (pending_bytes, any_more) = (pending_bytes + bytes, any_more || more);
@@ -351,6 +380,9 @@ impl Writer<'_> {
             }
         }
         self.store_parts(parts).await?;
+        for parent in ended {
+            any_more |= self.move_to_children(map, parent).await;
+        }
         Ok(any_more)
     }
 
@@ -382,6 +414,8 @@ impl Writer<'_> {
             (chain.group, Hold { index, complete_ms, needs_base, ..self.new_hold() })
         });
         log::move_holds(self.cluster, holds.collect()).await;
+        let reads = Vec::from_iter(self.catalog.open_chains().map(|chain| chain.group));
+        lineage::release_parents(self.cluster, self.catalog.id, &reads).await;
         self.holds_moved = Some(Instant::now());
     }
 }

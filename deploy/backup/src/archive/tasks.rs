@@ -62,7 +62,7 @@ async fn take(
     let followed: BTreeSet<_> = catalog.open_chains().map(|chain| chain.group).collect();
     let is_followed =
         |it: &&NamespaceInfo| groups_of(map, it).iter().all(|group| followed.contains(&group.id));
-    let namespaces = Vec::from_iter(map.namespaces.iter().filter(is_followed));
+    let namespaces = Vec::from_iter(map.served_namespaces().filter(is_followed));
     let (whole, left_out) = snapshots::available(cluster, &namespaces, LEAVE_OUT_AFTER).await?;
     left_out.iter().for_each(|error| warnings.retrying(error));
     let is_whole = |chain: &&Chain| whole.iter().any(|it| it.spec.name == chain.namespace);
@@ -73,7 +73,12 @@ async fn take(
     let (id, began) = (rand::random(), Instant::now());
     let settings = base::settings_digest(cluster, map);
     let folder = Base::folder(store, id);
-    let manifest = base::take(cluster, (map, &whole), (&folder, id), &|_, _, _| {}).await?;
+    let manifest = match base::take_once(cluster, (map, &whole), (&folder, id), &|_, _, _| {}).await
+    {
+        // The next attempt has the children's chains, and its sweep deletes these files.
+        Err(_) if whole.iter().any(|it| cluster.was_split(it)) => return Ok(None),
+        taken => taken?,
+    };
     let (time_ms, first_segment) = (manifest.times_ms().1, catalog.last_segment + 1);
     let base = Base { id, time_ms, first_segment, chains: chains().map(|it| it.id).collect() };
     Ok(Some(Copied { base, settings, took: began.elapsed() }))

@@ -3,10 +3,14 @@
 
 mod identity;
 mod size_limit;
+mod split_requests;
+mod splits;
 mod standalone;
 mod users;
 
 pub use identity::Directories;
+pub(crate) use splits::replaced;
+pub use splits::{RESTARTS_MAX, is_retired};
 pub use standalone::{Login, NodeTls};
 pub use users::Users;
 
@@ -325,7 +329,9 @@ impl Cluster {
         loop {
             let replicas = self.replicas(group);
             let Some(node) = search.target(&replicas).filter(|_| !replicas.is_empty()) else {
-                return Err(Error::Refused(format!("group {group} was dropped")));
+                return Err(Error::Refused(format!(
+                    "group {group} was dropped, with its namespace or after a split"
+                )));
             };
             let why = match self.call(&node, call).await {
                 Ok(Answer::Retry { leader }) => {
@@ -347,6 +353,9 @@ impl Cluster {
                 }
                 Err(error) => return Err(error),
             };
+            if splits::needs_serving_group(call) && is_retired(&self.map(), group) {
+                return Err(replaced());
+            }
             attempts += 1;
             // Every replica gets its turn, however long a silent one has taken.
             if attempts > replicas.len() && Instant::now() >= deadline {
@@ -380,10 +389,10 @@ pub fn groups_of<'m>(map: &'m ClusterMap, namespace: &NamespaceInfo) -> Vec<&'m 
 
 /// The namespaces with these names, or all if there is no name.
 pub fn select<'m>(map: &'m ClusterMap, names: &[String]) -> Result<Vec<&'m NamespaceInfo>> {
-    let exists = |name: &&String| map.namespace_named(name).is_some();
+    let exists = |name: &&String| map.namespace_named(name).is_some_and(|it| !it.is_staging());
     if let Some(name) = names.iter().find(|name| !exists(name)) {
         return Err(Error::Usage(format!("`{}` has no namespace `{name}`", map.name)));
     }
     let wanted = |it: &&NamespaceInfo| names.is_empty() || names.contains(&it.spec.name);
-    Ok(map.namespaces.iter().filter(wanted).collect())
+    Ok(map.served_namespaces().filter(wanted).collect())
 }

@@ -92,8 +92,8 @@ impl Batches {
         let this = self.clone();
         let count = move || -> io::Result<u64> {
             let mut count = 0;
-            for snapshot in &this.source.groups {
-                for key in Visible::at(&this.replay.rows(snapshot.group), this.at_ms)?.keys() {
+            for (group, _) in this.source.partitions() {
+                for key in Visible::at(&this.replay.rows(group), this.at_ms)?.keys() {
                     count += key.map(|key| u64::from(!key.is_hidden() && this.selects(&key)))?;
                 }
             }
@@ -157,8 +157,8 @@ impl Batches {
             }
             self.selects(key)
         };
-        for snapshot in &source.groups {
-            contents::keys_where(&replay.rows(snapshot.group), *at_ms, &selects, &mut add)?;
+        for (group, _) in source.partitions() {
+            contents::keys_where(&replay.rows(group), *at_ms, &selects, &mut add)?;
         }
         open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
     }

@@ -140,6 +140,7 @@ impl<'a> Target<'a> {
         }
         let info = map
             .namespace_named(name)
+            .filter(|it| !it.is_staging())
             .ok_or_else(|| refused("it does not exist: create it, or restore with --rebuild"))?;
         let groups =
             Vec::from_iter(cluster::groups_of(&map, info).iter().map(|it| (it.id, it.slots)));
@@ -319,7 +320,7 @@ impl<'a> Target<'a> {
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.
     pub async fn define(&self, replay: &Replay) -> Result<()> {
-        let definitions = contents::definitions(&replay.rows(self.source.groups[0].group));
+        let definitions = contents::definitions(&replay.rows(self.source.partitions()[0].0));
         let mut definitions = definitions.map_err(|error| replay.failed(&error))?;
         definitions.database = database_number(&self.name).map_or(0, u32::from);
         let define = Step::InPlace(InPlaceStep::Define(definitions));

@@ -195,6 +195,9 @@ async fn targets(cluster: &Cluster, point: &Point, into: Option<&String>) -> Res
         let progress = Progress { source: id, at_ms: point.at_ms, attempt, ..Progress::default() };
         let (mut groups, mut obstacle, mut routing) = (Vec::new(), None, source.routing);
         match map.namespace_named(&name) {
+            Some(known) if known.is_staging() => {
+                obstacle = Some("it holds the groups of a split: choose another name".to_owned());
+            }
             Some(known) if known.spec.synced => {
                 obstacle = Some(
                     "it is synced. --in-place writes the keys into it, and all linked clusters \
@@ -367,8 +370,8 @@ async fn restore_users(
 
 /// Whether a namespace has key rows, functions or indexes.
 fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
-    for snapshot in &source.groups {
-        let rows = replay.rows(snapshot.group);
+    for (group, _) in source.partitions() {
+        let rows = replay.rows(group);
         let first = rows.scan(keys::of_kind(keys::HEAD), false).next().transpose()?;
         let defined = contents::definitions(&rows)?;
         if first.is_some() || !defined.libraries.is_empty() || !defined.indexes.indexes.is_empty() {
@@ -415,7 +418,7 @@ async fn load_all(
         let loaded = load(cluster, target, replay, &report).await;
         let (keys, batches) = loaded.map_err(|it| in_target(&target.name, it, UNFINISHED))?;
         // Every group of a namespace has all its definitions.
-        let definitions = contents::definitions(&replay.rows(target.source.groups[0].group));
+        let definitions = contents::definitions(&replay.rows(target.source.partitions()[0].0));
         let mut definitions =
             definitions.map_err(|it| replay.failed(&it).within("", UNFINISHED))?;
         definitions.database = database_number(&target.name).map_or(0, u32::from);

@@ -36,7 +36,7 @@ pub(super) async fn create(
     source: &Namespace,
     (name, partitions, synced): (&str, Option<u32>, bool),
 ) -> Result<()> {
-    let partitions = partitions.unwrap_or(source.groups.len() as u32);
+    let partitions = partitions.unwrap_or(source.partitions().len() as u32);
     let replicas = replicas(&cluster.map(), source);
     let spec = NamespaceSpec { name: name.to_owned(), partitions, replicas, synced };
     let mut options = NamespaceOptions::default();

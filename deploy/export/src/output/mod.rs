@@ -18,9 +18,11 @@ use crate::directory::{Directory, VERSION, failed};
 use crate::files::{Listing, Name};
 use crate::format::{Format, Writer};
 use crate::record::{Record, Source};
+use flotilla_backup::lineage::Child;
 use flotilla_backup::log::Tail;
-use flotilla_backup::replay::Replay;
+use flotilla_backup::replay::{Replay, delete_all};
 use flotilla_backup::{Error, Result, from_json_of, to_json};
+use flotilla_group::messages::backup::Position;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::ids::GroupId;
@@ -244,15 +246,34 @@ impl Output {
         file.map_or(Ok(()), |name| self.publish(name))
     }
 
+    /// Hands the keys of a parent whose whole log is exported to its children, in one file.
+    pub(crate) fn split(&mut self, parent: GroupId, children: &[Child]) -> Result<()> {
+        let Cursor { complete_ms, clock_ms, .. } = self.state.groups[&parent];
+        let shares = Vec::from_iter(children.iter().map(|child| (child.group, child.slots)));
+        self.rows.copy_to_children(parent, &shares)?;
+        let cursors = children.iter().map(|child| {
+            let start = Position { time_ms: complete_ms, ..child.start };
+            (child.group, Cursor::new(child.slots, start, clock_ms))
+        });
+        self.snapshot(cursors.collect(), &[parent], false)
+    }
+
     /// Writes one file with snapshots of the groups whose rows were loaded at these cursors. If
     /// they are all groups, it replaces earlier snapshots, and with `compact` earlier changes too.
+    /// The file first clears the `former` groups, which a split has replaced by these.
     pub(crate) fn snapshot(
         &mut self,
         loaded: BTreeMap<GroupId, Cursor>,
+        former: &[GroupId],
         compact: bool,
     ) -> Result<()> {
         let (work, mut draft) = (self.dir.work(), self.draft());
         self.rows.flush()?;
+        let time_ms = loaded.values().map(|cursor| cursor.clock_ms).min().unwrap_or(0);
+        for &group in former {
+            let index = self.state.groups.get(&group).map_or(0, |cursor| cursor.last.index);
+            draft.add(Record::CLEAR, Source { group, index, time_ms }).map_err(failed(&work))?;
+        }
         for (&group, cursor) in &loaded {
             let source = Source { group, index: cursor.last.index, time_ms: cursor.clock_ms };
             let mut emit = |record| draft.add(record, source);
@@ -267,7 +288,8 @@ impl Output {
             self.unmerged = 0;
         }
         self.state.groups.extend(loaded);
-        self.commit(Vec::new(), file)?;
+        self.state.groups.retain(|group, _| !former.contains(group));
+        self.commit(former.iter().map(|group| (*group, delete_all())).collect(), file)?;
         self.delete_at = earlier.first().map(|_| Instant::now() + DELETE_DELAY);
         self.write_view()
     }

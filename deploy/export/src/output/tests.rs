@@ -1,5 +1,4 @@
 use super::*;
-use flotilla_group::messages::backup::Position;
 use flotilla_group::testing::{GROUP, Solo};
 use flotilla_topology::ids::LogId;
 use flotilla_topology::slot::SlotRange;
@@ -11,7 +10,7 @@ fn open(dir: &Path) -> Output {
 /// An output with the snapshot of an empty group.
 fn start(dir: &Path) -> Output {
     let (mut output, cursor) = (open(dir), Cursor::new(SlotRange::ALL, Position::default(), 0));
-    output.snapshot([(GROUP, cursor)].into(), false).unwrap();
+    output.snapshot([(GROUP, cursor)].into(), &[], false).unwrap();
     output
 }
 
@@ -50,6 +49,27 @@ fn after_a_crash_a_file_is_published_only_if_its_rows_were_committed() {
     write(&mut output, &mut solo, "HSET k b 2");
     assert_eq!(ranges(&output), [(1, 1), (2, 3), (4, 4)]);
     assert_eq!(files_in(&work, Format::Jsonl), Ok(Vec::new()));
+}
+
+#[test]
+fn one_file_clears_a_parent_and_gives_its_keys_to_the_children() {
+    let (dir, mut solo) = (tempfile::tempdir().unwrap(), Solo::new(false));
+    let mut output = start(dir.path());
+    ["SET a 1", "SET b 2"].iter().for_each(|line| write(&mut output, &mut solo, line));
+    let start = Position { log_id: LogId { term: 1, index: 40 }, ..Position::default() };
+    let child = |n: u32| Child { group: GroupId(8 + n), slots: SlotRange::partition(n, 2), start };
+    output.split(GROUP, &[0, 1].map(child)).unwrap();
+    drop(output);
+    let output = open(dir.path());
+    let cursors = output.state.groups.iter().map(|(group, it)| (group.0, it.last.index));
+    assert_eq!(Vec::from_iter(cursors), [(8, 40), (9, 40)]);
+    let name = Name { first: 4, last: 8, snapshot: true, format: Format::Jsonl };
+    let text = fs::read_to_string(output.dir.data().join(name.to_string())).unwrap();
+    let records = text.lines().map(|line| {
+        let it: serde_json::Value = serde_json::from_str(line).unwrap();
+        format!("{} {}", it["group_id"], it.get("key").unwrap_or(&it["op"]).as_str().unwrap())
+    });
+    assert_eq!(Vec::from_iter(records), ["1 clear", "8 clear", "8 b", "9 clear", "9 a"]);
 }
 
 #[test]
@@ -95,7 +115,7 @@ fn changes_outlive_a_merge_and_a_lost_copy_of_the_rows_but_not_a_compaction() {
     let mut output = start(dir.path());
     assert_eq!(tidy(&mut output), [(1, 1), (2, 4), (5, 5)]);
     let cursors = std::mem::take(&mut output.state.groups);
-    output.snapshot(cursors, true).unwrap();
+    output.snapshot(cursors, &[], true).unwrap();
     assert_eq!(tidy(&mut output), [(6, 6)]);
 }
 

@@ -12,7 +12,7 @@ pub(super) async fn run(common: &Common, request: &Request) -> anyhow::Result<()
     let (map, location) = (cluster.map(), request.file.display().to_string());
     let names: Vec<&str> =
         request.plan(&map).map_err(exit)?.iter().map(|it| &*it.spec.name).collect();
-    let left_out = map.namespaces.iter().filter(|it| request.leaves_out(it));
+    let left_out = map.served_namespaces().filter(|it| request.leaves_out(it));
     let left_out: Vec<&str> = left_out.map(|it| &*it.spec.name).collect();
     for name in &left_out {
         eprintln!(

@@ -73,6 +73,7 @@ impl Step {
             Step::Create { info, at, home } => {
                 let id = clusters.find(at)?;
                 let (spec, mut options, home) = (info.spec.clone(), info.options, home.clone());
+                options.from_peers = false;
                 if clusters.status(id).await?.map.level < FormatLevel::FIVE {
                     options.size_limit = None;
                 }

@@ -1,7 +1,7 @@
 //! Rejects a scenario whose fault cannot be injected into the requested topology, because it would
 //! pass vacuously.
 
-use super::{ChaosArgs, JOIN, LOCAL_NEVER_WAITS, OUTAGE, SYNCER_TAKEOVER};
+use super::{ChaosArgs, JOIN, LOCAL_NEVER_WAITS, OUTAGE, SPLIT, SYNCER_TAKEOVER};
 use crate::demo::layout::Layout;
 use crate::exit::Exit;
 use crate::lab::{machines, world};
@@ -22,6 +22,7 @@ pub(super) fn check(args: &ChaosArgs, wanted: Option<Scenario>) -> anyhow::Resul
         (None, Some(LOCAL_NEVER_WAITS | OUTAGE | SYNCER_TAKEOVER)) => {
             (layout.clusters.len() < 2).then_some("at least two linked clusters")
         }
+        (None, Some(SPLIT)) => (layout.clusters.len() > 1).then_some("a single cluster"),
         _ => args.accident().and_then(|accident| {
             let separable = !machines::separable(&layout).is_empty();
             (!accident.fits(&world::members_of(&layout), separable)).then_some(accident.needs())
@@ -62,6 +63,7 @@ mod tests {
             "join --datacenters east,west",
             "local-never-waits --mode stretched",
             "wipe-cluster --mode stretched",
+            "split --datacenters east,west",
             "thin-link --datacenters east",
             "partial-partition --mode stretched --datacenters a,b",
         ] {
@@ -86,6 +88,8 @@ mod tests {
             "each",
             "large",
             "flood",
+            "split",
+            "split --mode stretched",
         ] {
             assert_eq!(check_line(line), Ok(()), "{line}");
         }

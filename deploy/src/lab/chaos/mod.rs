@@ -5,6 +5,7 @@ mod drill;
 mod ending;
 mod fits;
 mod one;
+mod split;
 
 use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::demo::overrides::Overrides;
@@ -35,7 +36,8 @@ const OUTAGE: &str = "outage";
 const COLLECT: &str = "collect";
 const LARGE: &str = "large";
 const DRILL: &str = "drill";
-const ALONE: [&str; 10] = [
+const SPLIT: &str = "split";
+const ALONE: [&str; 11] = [
     EACH,
     ACCIDENTS,
     STORM,
@@ -46,6 +48,7 @@ const ALONE: [&str; 10] = [
     COLLECT,
     LARGE,
     DRILL,
+    SPLIT,
 ];
 /// The scenario that can run at a larger size than in the random mix.
 const OVERRUN: &str = "overrun";
@@ -76,6 +79,7 @@ const MIB: u64 = 1 << 20;
 pub struct ChaosArgs {
     /// Minutes to run random scenarios (default 10), or to hold the load in steady (default 30).
     /// In drill, minutes to run consecutive seeds (default: one seed).
+    /// In split, minutes to run instead of --rounds.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: Option<u64>,
     /// Seed for fault targets and client operations. Default: random.
@@ -89,6 +93,7 @@ pub struct ChaosArgs {
     /// single three-node cluster: failover, drain, steady, disk-full, power-cut, flood. `each` runs
     /// those from kill-leader to fence-return that apply, in turn, and `accidents` the accidents.
     /// `drill` disturbs a failover or another procedure, and follows the remedies of `status`.
+    /// `split` kills a process in each state of a namespace split.
     #[arg(long)]
     scenario: Option<String>,
     /// In drill, lose an automatic home and bring it back, with no operator command. In disk-full,
@@ -124,8 +129,8 @@ pub struct ChaosArgs {
     #[arg(long, default_value = "20s", value_parser = parse_duration)]
     long_cut: Duration,
     /// Number of rounds: syncer kills in syncer-takeover, node kills in failover, graceful node
-    /// shutdowns in drain, cluster-wide power cuts in power-cut.
-    #[arg(long, default_value_t = 20)]
+    /// shutdowns in drain, cluster-wide power cuts in power-cut, splits in split (24 there).
+    #[arg(long, default_value_t = 20, default_value_if("scenario", SPLIT, "24"))]
     rounds: usize,
     /// Number of keys in join (default 5000000), collect (1000000) and overrun (4000), or of
     /// elements per collection in large (5000000).
@@ -211,6 +216,7 @@ impl ChaosArgs {
         }
         let usual: &[&str] = match self.mode {
             _ if self.is(LARGE) => &["east"],
+            Mode::Async if self.is(SPLIT) => &["east"],
             Mode::Async if !self.is_long() => &["east", "west"],
             _ => &["a", "b", "c"],
         };
@@ -228,6 +234,7 @@ impl ChaosArgs {
             program: self.program.clone(),
             overrides: self.overrides.clone(),
             options: ClusterOptions {
+                partitions: self.is(SPLIT).then_some(1),
                 zones: self.may_partition_nodes(),
                 ..ClusterOptions::default()
             },
@@ -388,6 +395,9 @@ async fn hunt(args: &ChaosArgs, wanted: Option<Scenario>, dir: &Path) -> anyhow:
     let seed = args.seed.unwrap_or_else(rand::random);
     if args.is(DRILL) {
         return drill::run(args, seed, dir, &mut stop).await;
+    }
+    if args.is(SPLIT) {
+        return split::run(args, seed, dir, &mut stop).await;
     }
     println!("starting the clusters; seed {seed}, logs in {}", dir.join("logs").display());
     let mut world = DemoWorld::start(args.spec(), args.rtt, dir).await?;

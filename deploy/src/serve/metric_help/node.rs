@@ -85,6 +85,12 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
          [memory for scripts](../develop/scripting.md#memory).",
     ),
     counter(
+        "flotilla_mixed_slots_total",
+        "`namespace`, `command`",
+        "Requests that [mix slots](../concepts/namespaces.md#requests-that-mix-slots), which more \
+         partitions may refuse. A transaction counts as `exec`, or as `txn` if it has conditions.",
+    ),
+    counter(
         "flotilla_large_write_pieces_total",
         "`phase`: `staged`, `installed`",
         "Pieces of [large commands](../develop/large-commands.md), and of large keys restored in \

@@ -74,7 +74,7 @@ fn start_load(runtime: &Runtime, demo: &Demo) -> Load {
 }
 
 /// The history is linearizable, and the nodes at `addresses` return every acknowledged write.
-fn assert_nothing_lost(runtime: &Runtime, ran: Ran, addresses: &[String]) {
+pub fn assert_nothing_lost(runtime: &Runtime, ran: Ran, addresses: &[String]) {
     let finals = runtime.block_on(ran.read_finals(addresses, TIMEOUT)).unwrap();
     let (history, counts) = (ran.history(), ran.counts);
     let report = linearizable::check(&history);

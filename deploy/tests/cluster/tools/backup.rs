@@ -2,7 +2,7 @@
 
 pub mod archive;
 mod bad_input;
-mod data;
+pub mod data;
 pub mod export;
 mod history;
 mod in_place;

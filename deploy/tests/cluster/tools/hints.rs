@@ -24,7 +24,7 @@ fn suggested_commands_work_with_two_clusters_in_the_state_file() {
 
     let create = ["namespace", "create", "jobs", "--cluster", "west", "--replicas", "1"];
     demo.does(&create);
-    let refused = output_text(&demo.tool(&[&create[..], &["--partitions", "3"]].concat()));
+    let refused = output_text(&demo.tool(&[&create[..], &["--expiration", "local"]].concat()));
     assert!(run_suggested(&refused, "flotilla namespace drop").contains("from cluster `west`"));
 
     let unknown = output_text(&demo.tool(&["link", "add", "north", "--cluster", "east"]));

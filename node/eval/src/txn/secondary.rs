@@ -12,6 +12,8 @@
 //! A search checks volatile and deferred hashes against their own rows, and trusts the index for
 //! all others.
 
+pub mod copied;
+
 use super::{Txn, corrupt};
 use crate::limits::step;
 use bytes::Bytes;
@@ -180,6 +182,17 @@ impl Txn<'_> {
             None => None,
         };
         let old = self.stored_document(index.id, name)?;
+        self.replace_document(index, name, old, new)
+    }
+
+    /// Stores a hash's new document, and the difference in entries and counters.
+    fn replace_document(
+        &mut self,
+        index: &Index,
+        name: &[u8],
+        old: Option<Document>,
+        new: Option<Document>,
+    ) -> io::Result<()> {
         if old == new {
             return Ok(());
         }

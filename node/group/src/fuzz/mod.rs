@@ -11,6 +11,7 @@ mod messages;
 mod rollback_detection;
 pub mod sample;
 mod scripts;
+mod split;
 
 pub use marks::sample_mark;
 pub use rollback_detection::sample_history;
@@ -48,6 +49,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(home::targets());
     all.extend(feed::targets());
     all.extend(backup::targets());
+    all.extend(split::targets());
     all.extend(scripts::targets());
     all.extend([definitions::target(), definitions::users_target()]);
     all.extend(flotilla_raft::fuzz::targets());

@@ -68,7 +68,8 @@ impl Leader {
         // A restore installs each large key before it sends more, and before it ends.
         let installed = matches!(step, Step::InPlace(step) if step.may_install())
             && self.install_piece(rows, clock)?;
-        let at = self.next_context(rows, clock, true)?;
+        let has_stamp = !self.split.is_closed() && !matches!(step, Step::Split(_));
+        let at = self.next_context(rows, clock, has_stamp)?;
         let answer = match step {
             _ if installed => Answer::Done,
             Step::Hold(hold) => self.hold(rows, hold.archive, Some(hold))?,
@@ -81,9 +82,10 @@ impl Leader {
                 }
             }
             Step::InPlace(step) => self.restore_in_place(rows, at, step)?,
+            Step::Split(step) => self.split_step(rows, clock, step)?,
             step => self.restore(rows, at, step)?,
         };
-        let wrote = !self.run.overlay.entry_is_empty();
+        let wrote = has_stamp && !self.run.overlay.entry_is_empty();
         self.run.record(job, 0, Reply::Bulk(answer.encode()));
         self.run.add(job, 0, wrote.then_some(at.stamp), false);
         Ok(())
@@ -97,7 +99,7 @@ impl Leader {
         note: &DeletionNote,
         job: JobId,
     ) -> io::Result<()> {
-        let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;
+        let holds = Hold::of_followers(&View::new(rows, &mut self.run.overlay))?;
         let mut stamp = None;
         if holds.iter().any(|hold| !hold.export) {
             // Archives restore whole milliseconds, so the note starts a new one.
@@ -115,19 +117,27 @@ impl Leader {
     }
 
     /// Replaces or removes the hold of an archive.
-    fn hold(&mut self, rows: &dyn Rows, archive: u64, new: Option<&Hold>) -> io::Result<Answer> {
+    pub(super) fn hold(
+        &mut self,
+        rows: &dyn Rows,
+        archive: u64,
+        new: Option<&Hold>,
+    ) -> io::Result<Answer> {
         let mut view = View::new(rows, &mut self.run.overlay);
         let mut holds = Hold::read(&view)?;
         // Moving a hold never creates it: its presence shows that this is the group that was read.
-        if new.is_some_and(|new| new.index > 0) && holds.iter().all(|it| it.archive != archive) {
-            return Ok(Answer::Gone);
+        match new.filter(|_| holds.iter().all(|it| it.archive != archive)) {
+            Some(new) if new.index > 0 || new.is_of_split() => return Ok(Answer::Gone),
+            // The children of a frozen group would not inherit it.
+            Some(_) if self.split.is_closed() => return Ok(Answer::Retry { leader: None }),
+            _ => {}
         }
         holds.retain(|hold| hold.archive != archive);
         holds.extend(new.cloned());
         let row = Bytes::from_static(&Hold::ROW);
-        match holds.len() {
-            0 => view.delete(row),
-            1..=HOLDS_MAX => view.put(row, Hold::encode_all(&holds), Parts::NONE),
+        match holds.iter().filter(|hold| !hold.is_of_split()).count() {
+            _ if holds.is_empty() => view.delete(row),
+            0..=HOLDS_MAX => view.put(row, Hold::encode_all(&holds), Parts::NONE),
             _ => {
                 return refused(format!(
                     "at most {HOLDS_MAX} archives and exports may follow a namespace: `flotilla \
@@ -197,7 +207,7 @@ impl Leader {
         Ok(Answer::State { progress: after, has_keys })
     }
 
-    fn txn<'a>(&'a mut self, rows: &'a dyn Rows, at: EvalContext) -> Txn<'a> {
+    pub(super) fn txn<'a>(&'a mut self, rows: &'a dyn Rows, at: EvalContext) -> Txn<'a> {
         Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy)
     }
 

@@ -223,7 +223,7 @@ impl Leader {
         if *is_installed && staging.iter().all(|it| it.plan.is_ready()) {
             return staging.iter().map(Staging::abandoned_at).min();
         }
-        Some(paused_until.unwrap_or(past))
+        (!self.split.is_closed()).then_some(paused_until.unwrap_or(past))
     }
 
     /// Stages a piece in the open entry, which [`Leader::large_step`] must close. Staging takes less
@@ -242,6 +242,10 @@ impl Leader {
 
     /// Stages one piece and installs one. The pause after it grows with the other work.
     pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        if self.split.is_closed() {
+            self.large.staging.clear();
+            return Ok(());
+        }
         let began = self.run.now();
         if self.run.overlay.entry_bytes() >= STAGED_AHEAD_BYTES_MAX {
             self.close();
@@ -361,7 +365,7 @@ impl Leader {
         }
     }
 
-    fn is_installing(&mut self, rows: &dyn Rows) -> io::Result<bool> {
+    pub(super) fn is_installing(&mut self, rows: &dyn Rows) -> io::Result<bool> {
         Ok(!self.large.is_installed
             && large_writes::is_installing(&View::new(rows, &mut self.run.overlay))?)
     }

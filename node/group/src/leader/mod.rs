@@ -29,6 +29,7 @@ mod resends;
 mod rollback_detection;
 pub(crate) mod script;
 mod space;
+pub(crate) mod split;
 pub(crate) mod transaction;
 mod write_and_watch;
 
@@ -231,10 +232,13 @@ pub struct Leader {
     sandbox: Option<(Box<Sandbox>, Instant)>,
     /// The time limit and the kill switch of its scripts.
     pub(crate) scripts: Arc<Control>,
+    /// Calls of scripts that mixed slots although their declared keys did not, by command.
+    pub(crate) mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanCache,
     /// A restore is loading, so client commands are refused.
     loading: bool,
+    pub(crate) split: split::Splitting,
     pub(crate) large: large::LargeCommands,
     pub(crate) resends: resends::Resends,
 }
@@ -256,8 +260,10 @@ impl Leader {
             gate: WriteGate::default(),
             sandbox: None,
             scripts: Arc::default(),
+            mixed_scripts: Arc::default(),
             marks: ScanCache::default(),
             loading: false,
+            split: Default::default(),
             large: Default::default(),
             resends: Default::default(),
         }
@@ -287,6 +293,13 @@ impl Leader {
         mut work: Work,
         claim: Option<&Claim>,
     ) -> io::Result<()> {
+        if self.split.is_closed() {
+            self.follow_split(rows, clock)?;
+            if !self.split.admits(&work) {
+                work.refuse(None, self.run.term);
+                return Ok(());
+            }
+        }
         if self.loading {
             let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
             work = admitted;
@@ -601,7 +614,12 @@ impl Leader {
         if !self.run.can_take() {
             return Ok(());
         }
+        self.follow_split(rows, clock)?;
         self.close();
+        if self.split.is_closed() {
+            self.run.rows_written = 0;
+            return Ok(());
+        }
         self.follow_history(rows, clock)?;
         self.gate
             .end_hold(clock, self.rollback_detection == rollback_detection::Tracking::Confirmed);
@@ -626,7 +644,9 @@ impl Leader {
     /// Whether [`Leader::housekeep`] must run before further work, so that expiry and garbage
     /// collection keep up with the writes.
     pub(crate) fn owes_maintenance(&self, now: std::time::Instant) -> bool {
-        self.maintenance.pacing.is_owed(now, self.run.rows_written) && self.run.can_take()
+        self.maintenance.pacing.is_owed(now, self.run.rows_written)
+            && self.run.can_take()
+            && !self.split.is_closed()
     }
 
     /// Closes the open entry, if it holds anything that must be proposed.

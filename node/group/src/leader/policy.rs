@@ -6,7 +6,7 @@
 //! A leader that is still at level 1 also refuses level-2 effects from other clusters.
 
 use super::{Leader, LeaderClock, Work};
-use crate::messages::backup::Progress;
+use crate::messages::backup::{Progress, SplitRecord};
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
 use flotilla_eval::admission::has_level_for;
@@ -36,6 +36,7 @@ impl Leader {
         self.policy.events = notify::read_setting(&View::new(rows, &mut self.run.overlay))?;
         let progress = Progress::read(&View::new(rows, &mut self.run.overlay))?;
         self.loading = progress.is_some_and(|progress| progress.loading);
+        self.split.record = SplitRecord::read(&View::new(rows, &mut self.run.overlay))?;
         self.set_policy(self.policy);
         Ok(())
     }

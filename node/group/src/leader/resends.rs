@@ -253,6 +253,11 @@ pub(crate) struct Resends {
 }
 
 impl Resends {
+    /// Whether a node is waiting for the end of a large command.
+    pub(super) fn has_large_run(&self, now: Instant) -> bool {
+        self.runs.iter().any(|run| run.is_large && run.is_driven(now))
+    }
+
     pub(super) fn expire(&mut self, now: Instant) {
         self.runs.retain(|run| now < run.owner.claimed + KEPT_FOR);
     }

@@ -78,7 +78,10 @@ impl Leader {
         command: &Command,
         draft: &mut Draft,
     ) -> io::Result<Ended> {
-        let started = admit(&self.policy, command).and_then(|()| match self.sandbox.take() {
+        // PD copies libraries into a namespace that is loading. Routers refuse those of clients.
+        let mut policy = self.policy;
+        policy.loading &= command.spec.id != Id::Function;
+        let started = admit(&policy, command).and_then(|()| match self.sandbox.take() {
             Some((sandbox, _)) => Ok(sandbox),
             None => Sandbox::new(self.scripts.clone()).map(Box::new),
         });
@@ -154,13 +157,14 @@ impl Leader {
         let Ok(rights) = rights.transpose() else {
             return Ok(Ended::Replied(Reply::error("ERR the caller's rights cannot be read")));
         };
-        let end = None;
+        let (end, mixed) = (None, false);
         let mut host =
-            Commands { leader: self, rows, clock, draft, caller, rights, may_write, end };
+            Commands { leader: self, rows, clock, draft, caller, rights, may_write, end, mixed };
         let result = match &program.function {
             Some(name) => sandbox.run_function(&program.digest, name, invocation, &mut host),
             None => sandbox.run_script(&program.digest, invocation, &mut host),
         };
+        host.count_mixed(command.spec.name, call.keys);
         let ended = match (host.end, result) {
             (Some(end), _) => Ended::Stopped(end?),
             (None, Ok(reply)) => Ended::Replied(reply),

@@ -5,12 +5,17 @@
 
 mod deletion;
 mod in_place;
+mod split;
 mod state;
 mod step;
 
 pub use deletion::DeletionNote;
 pub use in_place::{COUNTED_KEYS_MAX, InPlaceRun, InPlaceStep};
 pub(crate) use in_place::{decode_staged, encode_staged};
+pub(crate) use split::record::{CopyRun, Inheritance, Seal, SplitRecord};
+pub(crate) use split::rows::inherited_rows;
+pub use split::rows::{Destination, split_destination, split_destination_under, split_rows};
+pub use split::{CopyCheckpoint, Lineage, SplitGate, SplitState, SplitStep};
 pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
 pub use step::{Definitions, Step};
 
@@ -83,6 +88,8 @@ pub enum Call {
     /// As [`Call::Open`], for the rows that this node has kept from before a rewind. The answer is
     /// [`Answer::Gone`] if it has none, and a node of a release before 0.5.0 refuses.
     OpenKept { session: u64, group: GroupId, before: RewindStart },
+    /// As [`Call::Rows`], for the rows that a split copies: see [`split_rows`].
+    SplitRows { session: u64, group: GroupId, from: Bytes },
 }
 
 /// A node's answer.
@@ -105,6 +112,8 @@ pub enum Answer {
     InPlace(InPlaceRun),
     /// How many of the keys exist.
     Count(u64),
+    /// The state of a group after a step of a split.
+    Split(SplitState),
     /// The snapshot was released, or this replica's log does not continue from that position.
     Gone,
     /// Try again, at this node if one is named.
@@ -155,6 +164,10 @@ impl Call {
                 out.put_u32(before.incarnation.0);
                 out.put_varint(before.at_ms);
             }
+            Call::SplitRows { session, group, from } => {
+                start(9, *session, *group);
+                out.put_bytes(from);
+            }
         }
         out.into_bytes()
     }
@@ -162,7 +175,7 @@ impl Call {
     pub fn decode(payload: &Bytes) -> Result<Call, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("a backup request (0 to 8)");
+        let unknown = input.error("a backup request (0 to 9)");
         let (tag, session, group) = (input.u8()?, input.u64()?, input.group()?);
         let call = match tag {
             0 => Call::Map,
@@ -180,6 +193,7 @@ impl Call {
                 let before = RewindStart::new(Incarnation(input.u32()?), input.varint()?);
                 Call::OpenKept { session, group, before }
             }
+            9 => Call::SplitRows { session, group, from: input.bytes(usize::MAX)? },
             _ => return Err(unknown),
         };
         input.finish()?;
@@ -205,7 +219,7 @@ fn take_record(input: &mut Decoder<'_>) -> Result<Record, DecodeError> {
     Ok(Record { id, kind, payload: input.bytes(usize::MAX)? })
 }
 
-wire! { enum Answer, "an answer to a backup request (0 to 8, 16 or 17)" {
+wire! { enum Answer, "an answer to a backup request (0 to 8, or 16 to 18)" {
     0 => Done,
     1 => Map(json: bytes(usize::MAX)),
     2 => At(position: Position),
@@ -221,5 +235,6 @@ wire! { enum Answer, "an answer to a backup request (0 to 8, 16 or 17)" {
     8 => Refused(reason: clipped(REASON_BYTES_MAX)),
     16 => InPlace(run),
     17 => Count(keys: varint),
+    18 => Split(state),
 }}
 wire! { payload Answer, VERSION, shared }

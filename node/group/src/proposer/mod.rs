@@ -313,6 +313,12 @@ impl Proposer {
         Ok(known)
     }
 
+    /// Reads the rows of the group's state again, after they were written as raw rows.
+    pub(crate) fn drop_cached_rows(&mut self) {
+        (self.forgotten_ms, self.synced) = (None, None);
+        self.current_sources.clear();
+    }
+
     /// Raises the GC horizon to at least `ms`, in the open entry.
     pub fn forget(&mut self, rows: &dyn Rows, ms: u64) -> io::Result<()> {
         if ms > self.forgotten_ms(rows)? {

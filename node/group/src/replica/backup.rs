@@ -1,12 +1,12 @@
-//! What a replica's applied state says about archives and restores.
+//! What a replica's applied state says about archives, restores and splits.
 
-use crate::messages::backup::{Hold, InPlaceRun, Progress};
+use crate::messages::backup::{Hold, InPlaceRun, Progress, SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::Rows;
 use std::io;
 
-/// A summary of the rows 0x73, 0x74 and 0x78, so that none is read while the feature is unused.
+/// A summary of the rows 0x73, 0x74, 0x78 and 0x7F, so that none is read while it is unused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct BackupFlags {
     /// An archive holds the group's log.
@@ -17,12 +17,15 @@ pub struct BackupFlags {
     pub restoring_in_place: bool,
     /// That restore is a rebuild.
     pub rebuilding: bool,
+    pub(super) split_gate: SplitGate,
+    /// The group is a sealed or opened child of a split.
+    pub(super) has_lineage: bool,
 }
 
 impl BackupFlags {
     pub(super) fn read(rows: &dyn Rows) -> io::Result<BackupFlags> {
         let mut flags = BackupFlags::default();
-        for row in [Hold::ROW, Progress::ROW, InPlaceRun::ROW] {
+        for row in [Hold::ROW, Progress::ROW, InPlaceRun::ROW, SplitRecord::ROW] {
             flags.set(&row, rows.get(&row)?.as_ref())?;
         }
         Ok(flags)
@@ -56,6 +59,10 @@ impl BackupFlags {
             let run = run.unwrap_or_default();
             (self.restoring_in_place, self.rebuilding) =
                 (run.progress.loading, run.is_rebuilding());
+        } else if row == SplitRecord::ROW {
+            let record = value.map(SplitRecord::decode).transpose().map_err(io::Error::other)?;
+            let record = record.unwrap_or_default();
+            (self.split_gate, self.has_lineage) = (record.gate, record.lineage.is_some());
         }
         Ok(())
     }

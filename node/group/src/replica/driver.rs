@@ -10,6 +10,7 @@
 use crate::context::GroupContext;
 use crate::leader::large::SnapshotRefused;
 use crate::leader::old_values::{Published, Snapshot};
+use crate::leader::split::SharedOrder;
 use crate::leader::{Leader, LeaderClock, Work, pacing};
 use crate::proposer::{EntryOutcome, Proposer, Unproposed};
 use crate::replica::apply::AppliedState;
@@ -92,8 +93,10 @@ pub(crate) struct Evaluator {
     pub(super) namespace: Arc<OnceLock<String>>,
     pub(super) messaging: Arc<Messaging>,
     pub(super) home: Arc<Mutex<Option<NamespaceHome>>>,
+    pub(super) split_order: SharedOrder,
     pub(super) lease: Arc<LeaseSlot>,
     pub(super) scripts: Arc<Control>,
+    pub(super) mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
     pub(super) snapshot_refused: SnapshotRefused,
     pub(super) old_values: Arc<Published>,
 }
@@ -140,8 +143,10 @@ impl Evaluator {
             namespace: Arc::default(),
             messaging: Arc::default(),
             home: Arc::default(),
+            split_order: Arc::default(),
             lease: Arc::default(),
             scripts: Arc::default(),
+            mixed_scripts: Arc::default(),
             snapshot_refused: Arc::default(),
             old_values: Arc::default(),
         }
@@ -249,6 +254,8 @@ impl Evaluator {
             let leader = self.leader.insert(Leader::new(self.context.clone(), proposer));
             leader.run.overlay.cache_ranges(self.engine.range_cache_budget());
             leader.scripts = self.scripts.clone();
+            leader.split.order = Arc::clone(&self.split_order);
+            leader.mixed_scripts = self.mixed_scripts.clone();
             leader.large.limits = Some(StepLimits::DEFAULT);
             leader.large.snapshot_refused = Arc::clone(&self.snapshot_refused);
             leader.large.old.published = Arc::clone(&self.old_values);
@@ -286,7 +293,7 @@ impl Evaluator {
         leader.set_policy(policy);
     }
 
-    /// Lets a new proposer record a cold start before it evaluates any work.
+    /// Lets a new proposer record a cold start and follow the map before it evaluates any work.
     async fn begin_history(&mut self) {
         if self.leader.as_ref().is_none_or(Leader::tracks_history) {
             return;
@@ -296,7 +303,9 @@ impl Evaluator {
         let written = self.applied.borrow().own.hlc;
         let begun = leader
             .record_loss(&self.rows, clock, written)
-            .and_then(|()| leader.begin_history(&self.rows, clock, cold_after));
+            .and_then(|()| leader.begin_history(&self.rows, clock, cold_after))
+            .and_then(|()| leader.follow_split(&self.rows, clock))
+            .map(|()| leader.close());
         self.stop_on_error(begun);
         self.follow_home(clock);
         self.propose().await;

@@ -7,6 +7,7 @@
 //!   index first therefore finds everything up to it, or learns of a gap.
 //! * Keys are never skipped silently: a page that may lack one has `keys_lost` set.
 
+use crate::messages::backup::SplitGate;
 use crate::messages::feed::{FeedCursor, FeedPage, FeedRead};
 use crate::replica::Group;
 use crate::replica::ring::Ring;
@@ -261,6 +262,12 @@ impl Group {
         };
         let applied = self.applied();
         let index = applied.log_id.index;
+        match self.split_gate_in(&applied) {
+            SplitGate::Open => {}
+            // Readers get what preceded the freeze, but no assurance about later changes.
+            SplitGate::Frozen(_) if cursor.index.is_some_and(|read| read < index) => {}
+            _ => return FeedRead::NotLeader(None),
+        }
         // After a forced recovery, a cursor beyond the log is from the lost history.
         if cursor.index > Some(index) && ForcedRecovery::barrier_of(applied.log_id.term).0 > 0 {
             let (gap, keys_lost) = (true, true);

@@ -1,6 +1,7 @@
 //! Counts the keys of a replica's applied state, without asking the leader.
 
 use crate::context::eval_context;
+use crate::messages::backup::SplitGate;
 use crate::replica::Group;
 use bytes::Bytes;
 use flotilla_engine::rows::FrozenRows;
@@ -13,7 +14,7 @@ impl Group {
     /// One step of [`flotilla_eval::count_keys`]. Keys that expire by `wall_ms` are left out.
     pub fn count_keys(&self, from: &Bytes, wall_ms: u64) -> io::Result<(KeyTally, Option<Bytes>)> {
         let applied = self.applied();
-        if applied.backup.loading {
+        if applied.backup.loading || self.split_gate_in(&applied) == SplitGate::Staged {
             return Ok((KeyTally::default(), None));
         }
         let now_ms = wall_ms.max(applied.clock.ms());

@@ -44,6 +44,8 @@ mod load;
 
 mod marks;
 
+mod split;
+
 #[cfg(test)]
 mod churn_tests;
 #[cfg(test)]
@@ -61,6 +63,7 @@ use crate::leader::Work;
 use crate::leader::blocking::{Wait, WaitResult};
 use crate::leader::large::SnapshotRefused;
 use crate::leader::old_values::Published;
+use crate::leader::split::SharedOrder;
 use crate::messages::claim::ClaimRequest;
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
@@ -87,7 +90,7 @@ use flotilla_topology::ids::{ClusterId, ReplicaId};
 use flotilla_topology::policy::{Policy, SharedPolicy};
 use parking_lot::Mutex;
 use std::io;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -123,10 +126,15 @@ pub struct Group {
     transfers: mpsc::Sender<LeaderTransfer>,
     /// What the map says about the home; shared with the evaluator.
     home: Arc<Mutex<Option<NamespaceHome>>>,
+    split_order: SharedOrder,
+    /// A map has shown the group as the child of a split.
+    was_staged: AtomicBool,
     /// The lease of an automatic home, which the node keeps current.
     pub lease: Arc<lease::LeaseSlot>,
     /// The time limit and the kill switch of its scripts.
     pub scripts: Arc<flotilla_script::Control>,
+    /// Calls of scripts that mixed slots although their declared keys did not, by command.
+    pub mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
     snapshot_refused: SnapshotRefused,
     old_values: Arc<Published>,
     scans: ScanCache,
@@ -182,8 +190,10 @@ impl Group {
         let messaging = evaluator.messaging.clone();
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         let scripts = evaluator.scripts.clone();
+        let mixed_scripts = evaluator.mixed_scripts.clone();
         let snapshot_refused = evaluator.snapshot_refused.clone();
         let old_values = evaluator.old_values.clone();
+        let split_order = evaluator.split_order.clone();
         workers.spawn(evaluator.drive());
         let status = raft.watch();
         let scans = ScanCache::default();
@@ -199,8 +209,11 @@ impl Group {
             work,
             transfers,
             home,
+            split_order,
+            was_staged: AtomicBool::new(false),
             lease,
             scripts,
+            mixed_scripts,
             snapshot_refused,
             old_values,
             scans,

@@ -7,6 +7,7 @@
 //! must not reappear.
 
 use crate::context::eval_context;
+use crate::messages::backup::SplitGate;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
 use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
@@ -31,7 +32,7 @@ pub enum ReadError {
     /// A key is due to expire: commit a tick at this time in milliseconds, then repeat the read.
     #[error("a key is due to expire at {0}")]
     NeedsTick(u64),
-    /// This replica did not reach the barrier in time: read elsewhere.
+    /// This replica did not reach the barrier in time, or a split has closed it: read elsewhere.
     #[error("this replica is behind")]
     Behind,
     /// The disk failed, or the read [is postponed](ReadError::is_postponed).
@@ -150,6 +151,10 @@ impl Group {
         let _prefetch = self.prefetch_reads(commands);
         loop {
             let applied = self.applied();
+            // A read that passes this began before a freeze, and so before any write of a child.
+            if !matches!(self.split_gate_in(&applied), SplitGate::Open) {
+                return Err(ReadError::Behind);
+            }
             let now_ms = clock_ms.max(applied.clock.ms());
             let replies = Vec::with_capacity(commands.len());
             let mut reads = Reads { commands, applied, now_ms, replies, bytes: 0 };

@@ -89,6 +89,32 @@ pub fn all_deferred() -> Range<Bytes> {
     under(deferred(b""))
 }
 
+/// A decoded row key of kind 0x37.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DocumentRow<'a> {
+    /// The [`State`] of an index.
+    State,
+    /// The mark of a hash whose index rows are out of date.
+    Deferred { key: &'a [u8] },
+    /// The document of a hash.
+    Document { index: u8, key: &'a [u8] },
+}
+
+impl<'a> DocumentRow<'a> {
+    /// `None` for any other row.
+    #[inline]
+    pub fn parse(row: &'a [u8]) -> Option<DocumentRow<'a>> {
+        match row {
+            [INDEX_DOCUMENT, STATE, _] => Some(DocumentRow::State),
+            [INDEX_DOCUMENT, DEFERRED, key @ ..] => Some(DocumentRow::Deferred { key }),
+            [INDEX_DOCUMENT, DOCUMENT, index, key @ ..] => {
+                Some(DocumentRow::Document { index: *index, key })
+            }
+            _ => None,
+        }
+    }
+}
+
 /// The counters of an index, and how far it has been built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct State {

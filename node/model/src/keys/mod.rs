@@ -45,6 +45,7 @@
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
 //! | 0x7E `INCOMPLETE` | 0 or 1 | what the group has lost; what one replica has, outside the log |
+//! | 0x7F `SPLIT` | | the group's part in a split, and where a child's data came from |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
 //! so rows sort by (slot, key, element) and the row ranges of different keys never overlap. The
@@ -52,9 +53,11 @@
 //! in log entries and are identical on all replicas.
 //!
 //! Rows 0x6C, 0x77, 0x78 and the rows 4 and 5 of 0x71 need format level 3. Rows 0x7A to 0x7D need
-//! level 4. Rows 0x75, 0x79, 0x7E and the note of an earlier expiry need level 5. Row 0x6C also
-//! holds the homes that the group has confirmed since it was open, and its policy of automatic
+//! level 4. Rows 0x75, 0x79, 0x7E, 0x7F and the note of an earlier expiry need level 5. Row 0x6C
+//! also holds the homes that the group has confirmed since it was open, and its policy of automatic
 //! failover. Row 0x6D also lists the clusters that are cut off.
+//!
+//! A new kind needs a rule for splits, in `messages/backup/split/rows.rs` of the group crate.
 
 pub mod fields;
 pub mod order;
@@ -137,6 +140,8 @@ pub const INSTALL: u8 = 0x7C;
 pub const AUDIT: u8 = 0x7D;
 /// What the group has lost, until its peers have refilled it. Format level 5.
 pub const INCOMPLETE: u8 = 0x7E;
+/// The group's part in a split, one row. Format level 5.
+pub const SPLIT: u8 = 0x7F;
 
 const ESCAPE: u8 = 0x00;
 const ESCAPED_ZERO: u8 = 0xFF;

@@ -17,6 +17,7 @@ use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
 use flotilla_topology::api::{
     Call, ClusterMap, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse, Response,
+    SplitRequest,
 };
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
@@ -214,12 +215,42 @@ impl PdClient {
     /// Sends a request to PD's leader. Tries every PD, follows redirects, and retries for some
     /// seconds.
     pub async fn ask(&self, request: PdRequest) -> Result<Response, PdError> {
-        self.core.call(&request).await
+        self.core.call(&request, Attached::Nothing).await
     }
 
     /// As [`PdClient::ask`], with only the part of the answer that every release sends.
     pub async fn call(&self, request: PdRequest) -> Result<PdResponse, PdError> {
         Ok(self.ask(request).await?.answer)
+    }
+
+    /// Sends a request about the split of the namespace `name`. A plan comes back as
+    /// [`PdResponse::Scheduled`], and a map as [`PdResponse::Map`], also if the split is over.
+    pub async fn split(
+        &self,
+        name: &str,
+        request: SplitRequest,
+        dry_run: bool,
+    ) -> Result<PdResponse, PdError> {
+        let name = name.to_owned();
+        let carrier =
+            PdRequest::ConfigureNamespace { name, colocated: None, publish: None, dry_run };
+        match self.core.call(&carrier, Attached::Split(request)).await?.answer {
+            // An earlier release ignores the split, and answers the request that carries it.
+            PdResponse::LinkPlan { .. } => Err(PdError::Refused(
+                "a split needs format level 5: upgrade every member of this cluster first (see \
+                 `flotilla status`)"
+                    .to_owned(),
+            )),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Lets a namespace that was created with `--from-peers` serve as it is. Answered with a plan.
+    pub async fn end_loading(&self, name: &str, dry_run: bool) -> Result<Response, PdError> {
+        let name = name.to_owned();
+        let carrier =
+            PdRequest::ConfigureNamespace { name, colocated: None, publish: None, dry_run };
+        self.core.call(&carrier, Attached::EndLoading).await
     }
 
     /// The connections to all known PDs, for RPCs of other kinds.
@@ -263,12 +294,20 @@ enum Try {
     Behind(String),
 }
 
+/// A request that travels beside a [`PdRequest`], which cannot get more variants.
+#[derive(Clone, Copy)]
+enum Attached {
+    Nothing,
+    Split(SplitRequest),
+    EndLoading,
+}
+
 impl Core {
     fn seen_epoch(&self) -> Epoch {
         self.map.borrow().as_ref().map_or(Epoch(0), |map| map.epoch)
     }
 
-    async fn call(&self, request: &PdRequest) -> Result<Response, PdError> {
+    async fn call(&self, request: &PdRequest, attached: Attached) -> Result<Response, PdError> {
         let (class, try_deadline, deadline) = match request {
             PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
                 (Class::Bulk, WATCH_DEADLINE, WATCH_DEADLINE)
@@ -282,6 +321,11 @@ impl Core {
         let mut call = Call::new(request);
         (call.base.seen_epoch, call.base.process) = (self.seen_epoch(), self.process);
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
+        match attached {
+            Attached::Nothing => {}
+            Attached::Split(request) => call.split = Some(request),
+            Attached::EndLoading => call.end_loading = true,
+        }
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
         call.locked_keys = self.locked_keys.lock().clone();
         call.reached_caps = self.reached_caps.lock().clone();
@@ -427,8 +471,16 @@ impl Core {
     async fn watch(self: Arc<Self>) {
         let mut revision = 0; // of the leading PD; a file's revision is no reason to wait
         let mut serving = true;
+        let mut unsaved: Option<Arc<ClusterMap>> = None;
         loop {
-            match self.next_map(revision).await {
+            // A slow disk must not delay the next map, which may end the pause of a split.
+            let save = async {
+                if let Some(map) = unsaved.take() {
+                    self.keep(&map).await;
+                }
+            };
+            let ((), answer) = tokio::join!(save, self.next_map(revision));
+            match answer {
                 Ok((PdResponse::Map { map }, known)) => {
                     if !serving {
                         tracing::info!("PD is available again, map epoch {}", map.epoch);
@@ -439,10 +491,7 @@ impl Core {
                     }
                     revision = map.revision;
                     // Save the published map, since the response may have been ignored.
-                    let newest = self.map.borrow().clone();
-                    if let Some(newest) = newest {
-                        self.keep(&newest).await;
-                    }
+                    unsaved = self.map.borrow().clone();
                 }
                 Ok(_) => tracing::error!("unexpected response from PD to a map watch"),
                 Err(error) => {
@@ -466,7 +515,7 @@ impl Core {
         revision: u64,
     ) -> Result<(PdResponse, Option<Arc<ClusterMap>>), PdError> {
         let known = self.map.borrow().clone();
-        Ok((self.call(&PdRequest::WatchMap { revision }).await?.answer, known))
+        Ok((self.call(&PdRequest::WatchMap { revision }, Attached::Nothing).await?.answer, known))
     }
 
     /// Saves the map if there is a map file and its version is older. A change of hints alone is

@@ -123,11 +123,12 @@ impl Namespace {
         let terms = self.terms(map)?;
         let current =
             self.replicas.values().filter(|it| it.report.guarded.terms.home == terms.home);
+        let is_loading = map.namespace(self.id).is_some_and(|info| info.options.from_peers);
         Some(LeaseRequest {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
-            led: current.filter_map(|replica| replica.as_led(blocked)).collect(),
+            led: current.filter_map(|replica| replica.as_led(blocked, is_loading)).collect(),
             unlinked: routes.unlinked(map, self.id),
             terms,
         })
@@ -195,7 +196,8 @@ impl Replica {
         progress.clock > self.found && *safe_ms > Some(progress.started().ms())
     }
 
-    fn as_led(&self, blocked: &[GroupId]) -> Option<LedGroup> {
+    /// A new copy that is loading claims no safe time, so it wins no takeover.
+    fn as_led(&self, blocked: &[GroupId], is_loading: bool) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
         (group.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
@@ -205,7 +207,10 @@ impl Replica {
             incomplete: report.incomplete,
             reopening: report.reopening,
             blocked: blocked.contains(&group.context.group),
-            safe_age_ms: report.safe_ms.map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
+            safe_age_ms: report
+                .safe_ms
+                .filter(|_| !is_loading)
+                .map(|safe_ms| wall_ms().saturating_sub(safe_ms)),
             refusing: group.lease.get().refuses,
             progress: Some(report.progress.clone()),
             intact: self.is_intact(),

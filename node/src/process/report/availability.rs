@@ -156,22 +156,27 @@ fn refusal(status: StatusCode, reason: &str) -> Response {
 impl Availability {
     /// The answer of `/ready`, and with a `check` also of the lag and the home.
     async fn answer(&self, check: Option<Check>) -> Response {
+        // A home must not lose its writers because another namespace is loading.
+        let used = check.as_ref().and_then(|check| {
+            let is_writer = check.writable == Writable::Required;
+            check.namespace.clone().or_else(|| is_writer.then(|| DEFAULT_NAMESPACE.to_owned()))
+        });
         let mut faults = Vec::new();
         if let Some((check, map)) = check.zip(self.keeper.routes.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
             };
-            let mut namespaces: Vec<_> = map.namespaces.iter().filter(named).collect();
+            let mut namespaces: Vec<_> = map.served_namespaces().filter(named).collect();
             if namespaces.is_empty() && check.namespace.is_some() {
                 return refusal(StatusCode::NOT_FOUND, "there is no such namespace");
             }
-            namespaces.retain(|info| info.spec.synced);
+            namespaces.retain(|info| info.spec.synced && !info.options.from_peers);
             faults = self.lagging(&map, &namespaces, &check).await;
             if check.writable == Writable::Required {
                 faults.extend(self.unwritable(check.namespace.as_deref()));
             }
         }
-        let mut health = self.keeper.readiness();
+        let mut health = self.keeper.readiness_for(used.as_deref());
         health.ok &= faults.is_empty();
         if let Some(reasons) = health.details.get_mut("reasons").and_then(|it| it.as_array_mut()) {
             reasons.extend(faults.into_iter().map(Into::into));

@@ -1,9 +1,11 @@
 //! Measures the size and load of each replica, and the spare disk space, for PD's placement.
 //! Long scripts and snapshots are reported with them, for PD's status.
 
+use super::mixed_slots::Window;
 use crate::process::disk::Disk;
 use crate::process::groups::{GroupKeeper, snapshots};
 use flotilla_base::ticks::next_tick;
+use flotilla_group::messages::backup::SplitGate;
 use flotilla_script::CallKind;
 use flotilla_topology::api::{GroupLoad, IncompleteGroup, LongScript, NodeLoad, SentSnapshot};
 use flotilla_topology::ids::{GroupId, ReplicaId};
@@ -53,6 +55,7 @@ struct Meters {
     started: Instant,
     sampled: Instant,
     replicas: BTreeMap<(GroupId, ReplicaId), Meter>,
+    mixed_slots: Window,
 }
 
 impl Meters {
@@ -62,8 +65,9 @@ impl Meters {
             let key = (group.context.group, group.replica);
             let mut meter = before.remove(&key).unwrap_or_default();
             let mut bytes = meter.bytes;
-            // An empty replica may get a snapshot at any time.
-            if bytes == 0 || meter.sized.is_none_or(|at| now >= at + SIZE_INTERVAL) {
+            // An empty replica may get a snapshot at any time, and the child of a split fills fast.
+            let may_jump = bytes == 0 || group.split_gate() == SplitGate::Staged;
+            if may_jump || meter.sized.is_none_or(|at| now >= at + SIZE_INTERVAL) {
                 bytes = keeper.engine.tablet_bytes(group.applied().tablet);
                 meter.sized = Some(now);
             }
@@ -76,6 +80,7 @@ impl Meters {
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
         load.disk = self.disk.report(keeper);
         load.warming_up = now < self.started + WARM_UP;
+        load.mixed_slots = Some(self.mixed_slots.sample(&keeper.routes, now - self.started));
         for group in keeper.routes.groups().iter().filter(|group| group.synced().is_on()) {
             // A replica whose rows cannot be read is reported as damaged elsewhere.
             let mark = group.incomplete().ok().flatten();
@@ -97,13 +102,15 @@ impl Meters {
 }
 
 /// Keeps the monitor's figures current for as long as it is polled.
-pub(super) async fn run(keeper: Arc<GroupKeeper>, disk: Disk) {
+pub(super) async fn run(keeper: Arc<GroupKeeper>, disk: Disk, rtt: Duration) {
     let started = Instant::now();
-    let mut meters = Meters { disk, started, sampled: started, replicas: BTreeMap::new() };
+    let (replicas, mixed_slots) = (BTreeMap::new(), Window::default());
+    let mut meters = Meters { disk, started, sampled: started, replicas, mixed_slots };
     loop {
         let keeper = keeper.clone();
         let sampling = tokio::task::spawn_blocking(move || {
-            let load = meters.sample(&keeper, Instant::now());
+            let mut load = meters.sample(&keeper, Instant::now());
+            load.splits = super::splits::report(&keeper.routes, rtt);
             keeper.monitor.0.lock().load = Some(load);
             meters
         });

@@ -1,4 +1,4 @@
-//! Serves `flotilla backup` and `flotilla restore`: snapshots, log entries and steps.
+//! Serves backups, restores and splits: snapshots, log entries and steps.
 //!
 //! The caller finds each group's leader itself and pulls at its own pace, so nothing is forwarded
 //! or queued here. A cluster member serves these requests on its RPC port, to operators'
@@ -11,7 +11,8 @@ use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, Step,
+    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SplitGate, SplitState, SplitStep, Step,
+    split_rows,
 };
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::transaction::Ask;
@@ -96,6 +97,9 @@ impl Backups {
             Ok(barrier) => barrier,
             Err(leader) => return Ok(Answer::Retry { leader }),
         };
+        if group.is_closed_by_split() {
+            return Ok(Answer::Retry { leader: None });
+        }
         let (engine, id) = (self.store(|stores| &stores.engine)?, group.context.group);
         let (rows, meta) = blocking(move || FrozenRows::of_group(&engine, id)).await?;
         if let Some(reason) = unfinished::reason(group, &rows)? {
@@ -133,10 +137,14 @@ impl Backups {
         Answer::At(position)
     }
 
-    async fn rows(&self, snapshot: (u64, GroupId), from: Bytes) -> io::Result<Answer> {
+    async fn rows(
+        &self,
+        snapshot: (u64, GroupId),
+        read: impl FnOnce(&dyn Rows) -> io::Result<Answer> + Send + 'static,
+    ) -> io::Result<Answer> {
         let rows = self.snapshots.lock().get(&snapshot).map(|it| it.rows.clone());
         let Some(rows) = rows else { return Ok(Answer::Gone) };
-        blocking(move || read_rows(&*rows, &from)).await
+        blocking(move || read(&*rows)).await
     }
 
     fn renew(&self, session: u64) {
@@ -155,6 +163,13 @@ impl Backups {
             Ok(barrier) => barrier.clock_ms,
             Err(_) if any_replica => 0,
             Err(leader) => return Ok(Answer::Retry { leader }),
+        };
+        let complete_ms = match group.split_gate() {
+            SplitGate::Open => complete_ms,
+            // A child gets its holds when it opens.
+            SplitGate::Staged => return Ok(Answer::Retry { leader: None }),
+            // Children may be writing, at any time after the freeze.
+            SplitGate::Frozen(_) => complete_ms.min(group.applied().clock.ms()),
         };
         let applied = group.applied().log_id.index;
         // Without the hold this is another group with the same number, or the archive was released.
@@ -231,16 +246,18 @@ async fn step(group: &Group, step: Step) -> io::Result<Answer> {
         Outcome::NotApplied { leader } => Answer::Retry { leader },
         Outcome::Done(_) | Outcome::Unknown => Answer::Retry { leader: None },
     };
-    if !holds || answer != Answer::Done {
-        return Ok(answer);
-    }
     let applied = group.applied();
     let time_ms = applied.clock.ms();
-    Ok(Answer::At(Position { log_id: applied.log_id, guard: applied.fence, time_ms }))
+    let at = Position { log_id: applied.log_id, guard: applied.fence, time_ms };
+    Ok(match answer {
+        Answer::Done if holds => Answer::At(at),
+        Answer::Split(state) => Answer::Split(SplitState { at, ..state }),
+        answer => answer,
+    })
 }
 
-/// Repeats a step for as long as it installs a staged key; each round uses up some of its pieces.
-/// The key is locked meanwhile, so this goes on even if the caller has gone.
+/// Repeats a step for as long as it installs a staged key or a batch of a split; each round does a
+/// part of that. A key is locked meanwhile, so this goes on even if the caller has gone.
 async fn step_until_installed(group: Arc<Group>, asked: Step) -> io::Result<Answer> {
     let rounds = tokio::spawn(async move {
         loop {
@@ -279,7 +296,13 @@ impl RoutingTable {
             Call::OpenKept { session, group, before } => {
                 backups.open_kept(session, group, before).await?
             }
-            Call::Rows { session, group, from } => backups.rows((session, group), from).await?,
+            Call::Rows { session, group, from } => {
+                backups.rows((session, group), move |rows| read_rows(rows, &from)).await?
+            }
+            Call::SplitRows { session, group, from } => {
+                let read = move |rows: &dyn Rows| split_rows(rows, &from, ANSWER_BYTES);
+                backups.rows((session, group), read).await?
+            }
             Call::Renew { session } => {
                 backups.renew(session);
                 Answer::Done
@@ -304,7 +327,9 @@ impl RoutingTable {
                     ))));
                 }
                 let Some(group) = self.group(group) else { return Ok(None) };
-                if matches!(&asked, Step::InPlace(it) if it.may_install()) {
+                if matches!(&asked, Step::InPlace(it) if it.may_install())
+                    || matches!(&asked, Step::Split(SplitStep::Load { .. }))
+                {
                     step_until_installed(group, asked).await?
                 } else {
                     step(&group, asked).await?

@@ -9,6 +9,7 @@
 use crate::router::Router;
 use crate::router::commands::flush::GROUPS_AT_ONCE;
 use crate::router::split::group_of;
+use crate::router::transact::no_map;
 use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
 use flotilla_base::clock::wall_ms;
 use flotilla_eval::admission::require_level_2;
@@ -111,15 +112,23 @@ impl Router {
         request: Request<'_>,
         cursor: &CleanCursor,
     ) -> Result<Reply, Reply> {
-        let Request { session, map, clean, deadline } = request;
-        let group = group_of(map, session.namespace, cursor.slot)?;
+        let Request { session, clean, deadline, .. } = request;
         let commands = [clean.step_at(cursor)];
         self.admit(session.namespace, &commands[0])?;
-        if clean.spares_new_writes() && !clean.dry_run {
-            self.await_peer_writes(request, group).await?;
+        // A cursor names a slot, so it stays valid when a split replaces the slot's group.
+        loop {
+            let map = self.routes.map().ok_or_else(no_map)?;
+            let group = group_of(&map, session.namespace, cursor.slot)?;
+            if clean.spares_new_writes() && !clean.dry_run {
+                self.await_peer_writes(Request { map: &map, session, clean, deadline }, group)
+                    .await?;
+            }
+            let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, deadline);
+            let reply = self.execute_in_group(session, &map, group, &commands, &limits).await.pop();
+            let reply = reply.ok_or_else(|| Reply::error("ERR the group returned no reply"))?;
+            if self.routes.map_to_replan(&map, &reply).is_none() {
+                return Ok(reply);
+            }
         }
-        let limits = BatchLimits::new(&commands, session.reply_bytes_max, None, deadline);
-        let reply = self.execute_in_group(session, map, group, &commands, &limits).await.pop();
-        reply.ok_or_else(|| Reply::error("ERR the group returned no reply"))
     }
 }

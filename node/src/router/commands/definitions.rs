@@ -26,6 +26,18 @@ fn command(kind: Kind, update: &Update, bodies: Vec<Bytes>) -> Command {
     }
 }
 
+/// The session in which the requests of PD run.
+pub(super) fn pd_session(namespace: NamespaceId) -> SessionView {
+    SessionView {
+        client: 0,
+        namespace,
+        door: ClientPort::Plain,
+        readonly: false,
+        protocol: Protocol::Resp2,
+        reply_bytes_max: usize::MAX,
+    }
+}
+
 impl Router {
     /// See [`NodeQuery::Apply`](flotilla_definitions::messages::NodeQuery::Apply).
     pub(crate) async fn follow_definitions(
@@ -34,15 +46,7 @@ impl Router {
         changes: Vec<Change>,
         bodies: Vec<Bytes>,
     ) -> Applied {
-        let session = SessionView {
-            client: 0,
-            namespace,
-            door: ClientPort::Plain,
-            readonly: false,
-            protocol: Protocol::Resp2,
-            reply_bytes_max: usize::MAX,
-        };
-        match self.update_groups(session, kind, changes, bodies).await {
+        match self.update_groups(pd_session(namespace), kind, changes, bodies).await {
             Ok(()) => Applied::Done,
             Err(Reply::Error(line)) => {
                 let line = String::from_utf8_lossy(&line);

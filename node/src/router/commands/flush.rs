@@ -10,7 +10,7 @@ use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
 use flotilla_eval::FlushStep;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::{StreamExt, stream};
 use std::sync::Arc;
@@ -44,7 +44,7 @@ impl Router {
         };
         let groups = map.groups.iter().filter(|group| namespaces.contains(&group.namespace));
         let flushes: Vec<_> =
-            groups.map(|group| self.flush_group(session, map, group.id, deadline)).collect();
+            groups.map(|group| self.flush_slots(session, map, group, deadline)).collect();
         let all: Vec<Flushed> =
             stream::iter(flushes).buffer_unordered(GROUPS_AT_ONCE).collect().await;
         let wrote = all.iter().any(|group| group.wrote);
@@ -56,6 +56,30 @@ impl Router {
                  repeat the command",
             )),
         }
+    }
+
+    /// Flushes a group, or its children if a split retires it first.
+    async fn flush_slots(
+        self: &Arc<Self>,
+        session: SessionView,
+        map: &ClusterMap,
+        group: &GroupInfo,
+        deadline: Option<Deadline>,
+    ) -> Flushed {
+        let mut flushed = self.flush_group(session, map, group.id, deadline).await;
+        let newer = flushed.failure.as_ref().and_then(|it| self.routes.map_to_replan(map, it));
+        let Some(newer) = newer else { return flushed };
+        for child in &newer.groups {
+            if child.namespace != group.namespace || !child.slots.intersects(&group.slots) {
+                continue;
+            }
+            let next = self.flush_group(session, &newer, child.id, deadline).await;
+            flushed = Flushed { wrote: flushed.wrote || next.wrote, failure: next.failure };
+            if flushed.failure.is_some() {
+                break;
+            }
+        }
+        flushed
     }
 
     async fn flush_group(

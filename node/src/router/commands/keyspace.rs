@@ -188,6 +188,15 @@ impl Router {
     }
 }
 
+/// Whether a command is repeated whole if a split interrupts it before it has changed anything.
+pub(in crate::router) fn starts_over(command: &Command) -> bool {
+    match command.spec.id {
+        Id::Scan | Id::Keys | Id::DbSize | Id::RandomKey | Id::Function => true,
+        Id::Flotilla => !command.is_clean() && !super::backup::is_backup(command),
+        _ => false,
+    }
+}
+
 /// The reply to a SCAN that has nothing left to visit.
 pub(super) fn end_of_scan() -> Reply {
     Reply::Array(vec![Reply::bulk("0"), Reply::Array(Vec::new())])

@@ -53,6 +53,17 @@ impl Router {
         after: Option<Bytes>,
         count: usize,
     ) -> Result<RangePage, Reply> {
+        let attempt = || self.clone().merge_pages(session, prefix.clone(), after.clone(), count);
+        self.replanning(attempt).await
+    }
+
+    async fn merge_pages(
+        self: Arc<Self>,
+        session: SessionView,
+        prefix: Bytes,
+        after: Option<Bytes>,
+        count: usize,
+    ) -> Result<RangePage, Reply> {
         let session = SessionView { door: ClientPort::Plain, ..session };
         let map = self.routes.map().ok_or_else(no_map)?;
         let slot = map.routing(session.namespace).slot_of_prefix(&prefix);

@@ -1,5 +1,6 @@
 //! Asks other nodes about their replicas: how far they have replicated, and their replica ports.
 
+use crate::router::replan::is_replaced;
 use crate::router::{Router, RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
@@ -80,6 +81,7 @@ impl RoutingTable {
 
 /// One group's part of a WAIT.
 struct Progress {
+    namespace: NamespaceId,
     group: GroupId,
     /// An index at or after every write that was acknowledged before the WAIT.
     target: Option<u64>,
@@ -96,7 +98,25 @@ impl Progress {
         let configured = namespace.map_or(1, |namespace| usize::from(namespace.spec.replicas));
         let voters = configured.min(map.fewest_voters(group)).min(group.birth.len());
         let followers = group.replicas.len().saturating_sub(1);
-        Progress { group: group.id, target: None, reached: voters / 2, followers }
+        Progress {
+            namespace: group.namespace,
+            group: group.id,
+            target: None,
+            reached: voters / 2,
+            followers,
+        }
+    }
+}
+
+/// Replaces the groups that a split has retired by their children, which have the same writes.
+fn follow_splits(map: &ClusterMap, groups: &mut Vec<Progress>) {
+    let mut firsts: Vec<_> = groups.iter().map(|it| (it.namespace, it.group)).collect();
+    firsts.dedup_by_key(|(namespace, _)| *namespace);
+    for (namespace, first) in firsts {
+        if is_replaced(map, namespace, first) {
+            groups.retain(|it| it.namespace != namespace);
+            groups.extend(map.groups_of(namespace).map(|child| Progress::new(map, child)));
+        }
     }
 }
 
@@ -122,18 +142,20 @@ impl Router {
     }
 
     /// Polls until each group has one more replica with the writes. `None` if one has no more.
-    async fn next_count(&self, groups: &mut [Progress]) -> Option<usize> {
+    async fn next_count(&self, groups: &mut Vec<Progress>) -> Option<usize> {
         let before = least(groups);
         groups.iter().map(|group| group.followers).min().filter(|most| *most > before)?;
         let mut backoff = Backoff::new(POLL_PAUSE_MIN, POLL_PAUSE_MAX);
         loop {
-            let behind = groups.iter_mut().filter(|group| group.reached == before);
+            let behind = groups.iter_mut().filter(|group| group.reached <= before);
             let polls: Vec<_> = behind.map(|group| self.poll_replicas(group)).collect();
             join_all(polls).await;
             if least(groups) > before {
                 return Some(least(groups));
             }
             tokio::time::sleep(backoff.next_pause()).await;
+            let map = self.routes.map()?;
+            follow_splits(&map, groups);
         }
     }
 

@@ -155,7 +155,10 @@ impl Groups<'_> {
     /// an interrupted command makes the groups equal.
     async fn change(&self, call: Call<'_>) -> Result<Reply, Reply> {
         let reply = self.ask_first(call).await;
-        if self.ids.len() == 1 || reply.is_try_again() {
+        if reply.is_try_again() {
+            return Err(reply);
+        }
+        if self.ids.len() == 1 {
             return Ok(reply);
         }
         match self.copy_catalog().await {

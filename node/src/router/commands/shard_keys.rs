@@ -5,21 +5,24 @@
 use crate::config::ClusterPortKeys;
 use crate::router::Router;
 use crate::router::commands::keyspace::end_of_scan;
+use crate::router::commands::shard_scans::{ShardScan, ShardScans};
 use crate::server::shards::Shards;
 use crate::server::{BatchLimits, ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_eval::{ScanCursor, ScanOptions};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::slot::SlotRange;
 use std::sync::{Arc, OnceLock};
 
-/// This node's `cluster_port_keys`.
+/// This node's `cluster_port_keys`, and the scans that it limits to a shard.
 #[derive(Default)]
 pub(crate) struct ClusterPortSetting {
     pub(crate) configured: OnceLock<ClusterPortKeys>,
     /// The cluster's default, once this node knows it.
     pub(crate) default: OnceLock<ClusterPortKeys>,
+    scans: ShardScans,
 }
 
 impl ClusterPortSetting {
@@ -62,10 +65,18 @@ impl Router {
             Ok(options) => (options.cursor, options.only_slot(map.routing(session.namespace))),
             Err(reply) => return reply,
         };
-        if only_slot.is_some_and(|slot| !shown.iter().any(|group| group.slots.contains(slot))) {
+        let mut scan = ShardScan {
+            namespace: session.namespace,
+            client: session.client,
+            cursor: command.args[1].clone(),
+            partitions: map.groups_of(session.namespace).count(),
+            slots: shown.iter().map(|group| group.slots).collect(),
+        };
+        self.routes.cluster_port.scans.resume(&mut scan);
+        if only_slot.is_some_and(|slot| !scan.slots.iter().any(|slots| slots.contains(slot))) {
             return end_of_scan();
         }
-        let Some(start) = within(&shown, cursor) else { return end_of_scan() };
+        let Some(start) = within(&scan.slots, cursor) else { return end_of_scan() };
         let mut step = command.clone();
         if start != cursor {
             step.args[1] = start.to_integer().to_string().into();
@@ -73,9 +84,11 @@ impl Router {
         let mut reply = self.over_keyspace(session, map, &step, limits).await;
         if let Reply::Array(parts) = &mut reply
             && let Some(Reply::Bulk(next)) = parts.first_mut()
-            && cursor_of(next).is_some_and(|next| within(&shown, next).is_none())
         {
-            *next = "0".into();
+            if cursor_of(next).is_some_and(|next| within(&scan.slots, next).is_none()) {
+                *next = "0".into();
+            }
+            self.routes.cluster_port.scans.advance(scan, next);
         }
         reply
     }
@@ -85,8 +98,8 @@ fn cursor_of(text: &Bytes) -> Option<ScanCursor> {
     Some(ScanOptions::parse(&["SCAN".into(), text.clone()]).ok()?.cursor)
 }
 
-/// The first position from `cursor` on that lies in one of `groups`, which are in slot order.
-fn within(groups: &[&GroupInfo], cursor: ScanCursor) -> Option<ScanCursor> {
-    let group = groups.iter().find(|group| group.slots.last >= cursor.slot)?;
-    Some(cursor.max(ScanCursor { slot: group.slots.first, position: 0 }))
+/// The first position from `cursor` on that lies in one of `ranges`, which are sorted.
+fn within(ranges: &[SlotRange], cursor: ScanCursor) -> Option<ScanCursor> {
+    let slots = ranges.iter().find(|slots| slots.last >= cursor.slot)?;
+    Some(cursor.max(ScanCursor { slot: slots.first, position: 0 }))
 }

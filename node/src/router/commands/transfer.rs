@@ -21,7 +21,7 @@ use flotilla_group::messages::transaction::{Ask, Transaction, Watch, watched};
 use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::{FormatLevel, TransferStep};
 use std::iter::once;
 use std::time::Duration;
@@ -73,27 +73,25 @@ impl KeyAt<'_> {
         KeyAt { step, ..self }
     }
 
-    async fn ask(self, mut ask: Ask) -> Reply {
+    async fn ask(self, mut ask: Ask) -> Result<(GroupId, Reply), Reply> {
         if let Some(step) = self.step {
             ask = Ask::Transfer(step, Box::new(ask));
         }
-        match place(self.map, self.session, once(self.key)) {
-            Ok(at) => self.router.ask(self.session, self.map, at, ask).await,
-            Err(reply) => reply,
-        }
+        Box::pin(self.router.ask_by_keys(self.session, &ask)).await
     }
 
     async fn transact(self, watches: Vec<Watch>, then: Vec<Command>) -> Reply {
-        self.ask(Ask::Transact(Transaction { watches, then, ..Transaction::default() })).await
+        let ask = Ask::Transact(Transaction { watches, then, ..Transaction::default() });
+        let (Ok((_, reply)) | Err(reply)) = self.ask(ask).await;
+        reply
     }
 
-    fn watches_in(self, reply: Reply) -> Result<Vec<Watch>, Reply> {
-        let (group, _) = place(self.map, self.session, once(self.key))?;
+    fn watches_in(self, (group, reply): (GroupId, Reply)) -> Result<Vec<Watch>, Reply> {
         watched(group, vec![self.key.clone()], &reply).ok_or_else(|| unexpected(reply))
     }
 
     pub(super) async fn watch(self) -> Result<Vec<Watch>, Reply> {
-        self.watches_in(self.ask(Ask::Watch(vec![self.key.clone()])).await)
+        self.watches_in(self.ask(Ask::Watch(vec![self.key.clone()])).await?)
     }
 
     /// Reads the key, if it exists. `expiry` is the command that reads its expiry.
@@ -159,9 +157,9 @@ impl KeyAt<'_> {
     /// Writes the value unless the key exists. Returns the watch on what it wrote, or `None` if it
     /// wrote nothing because the value has expired.
     async fn create(self, dumped: Dumped) -> Result<Option<Vec<Watch>>, Reply> {
-        match self.ask(Ask::WriteAndWatch(self.restore(dumped, false)?)).await {
-            Reply::Ok => Ok(None),
-            reply => self.watches_in(reply).map(Some),
+        match self.ask(Ask::WriteAndWatch(self.restore(dumped, false)?)).await? {
+            (_, Reply::Ok) => Ok(None),
+            answer => self.watches_in(answer).map(Some),
         }
     }
 }
@@ -241,6 +239,7 @@ impl Router {
         let source = KeyAt { router: self, session, map, key: &args[1], step: None };
         let reply = if options.target == session.namespace {
             place(map, session, args[1..3].iter())?;
+            self.count_mixed_keys(map, session.namespace, "copy", &args[1..3]);
             source.transact(Vec::new(), vec![options.within_namespace(args)]).await
         } else {
             let Some(dumped) = source.dump_confirmed(Id::PexpireTime).await? else {

@@ -7,6 +7,7 @@
 
 use super::answer;
 use super::positions::Positions;
+use crate::router::replan::was_split;
 use crate::router::{RoutingTable, Target};
 use crate::server::{Demand, Progress, Space, space_of};
 use flotilla_group::messages::feed::{
@@ -176,15 +177,19 @@ impl Follower {
     }
 
     fn follow_map(&mut self, map: &Arc<ClusterMap>, now: Instant) {
-        let namespaces = map.namespaces.iter().filter(|info| space_of(info) == self.space.id);
+        let namespaces = map.served_namespaces().filter(|info| space_of(info) == self.space.id);
         let namespaces: Vec<_> = namespaces.map(|info| info.id).collect();
         let groups = map.groups.iter().filter(|group| namespaces.contains(&group.namespace));
         let groups: BTreeSet<GroupId> = groups.map(|group| group.id).collect();
         if self.positions.set_groups(&groups, now) {
             self.space.invalidate(None);
         }
-        if self.positions.is_empty() {
-            self.space.close_subscribers(); // the namespace has been dropped
+        let is_split = self.map.as_ref().is_some_and(|before| {
+            before.namespaces.iter().any(|it| namespaces.contains(&it.id) && was_split(it, map))
+        });
+        // A retired group's last messages may be unread, and a dropped namespace gets no more.
+        if is_split || self.positions.is_empty() {
+            self.space.close_subscribers();
         }
         let nodes: BTreeSet<&String> =
             map.nodes.iter().map(|node| &node.name).chain([&self.routes.node]).collect();

@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let space = pushes.space().filter(|_| spec.id == Id::Select)?;
         let name = selected_by(&self.session.login.account().user, &command.args[1]);
         let map = self.session.shared.backend.map()?;
-        let selected = map.namespaces.iter().find(|info| info.spec.name.as_bytes() == name)?;
+        let selected = map.served_namespaces().find(|info| info.spec.name.as_bytes() == name)?;
         (space_of(selected) != space.id).then(|| {
             Reply::error(
                 "ERR that namespace has other channels and keys: unsubscribe and turn tracking off \

@@ -110,11 +110,11 @@ pub struct Directory {
 
 /// Every name of a master that a user may ask for, with its namespace.
 pub(super) fn masters<'m>(map: &'m ClusterMap, user: &User) -> Vec<(&'m str, &'m NamespaceInfo)> {
-    let named = |name: &[u8]| map.namespaces.iter().find(|it| it.spec.name.as_bytes() == name);
+    let named = |name: &[u8]| map.served_namespaces().find(|it| it.spec.name.as_bytes() == name);
     let first = named(selected_by(user, b"0"));
     let aliases = ALIASES.into_iter().filter(|alias| named(alias.as_bytes()).is_none());
     let aliases = aliases.filter_map(|alias| Some((alias, first?)));
-    let all = aliases.chain(map.namespaces.iter().map(|info| (info.spec.name.as_str(), info)));
+    let all = aliases.chain(map.served_namespaces().map(|info| (info.spec.name.as_str(), info)));
     all.filter(|(_, info)| user.rights().check_namespace(info.spec.name.as_bytes()).is_ok())
         .collect()
 }

@@ -194,7 +194,7 @@ impl Monitor {
     /// Looks at every namespace, and publishes what has changed.
     pub(super) fn update(&self, backend: &dyn Backend, map: &ClusterMap) {
         let (now, mut all, mut events) = (Instant::now(), BTreeMap::new(), Vec::new());
-        for info in &map.namespaces {
+        for info in map.served_namespaces() {
             let mut seen = backend.directory(map, info);
             seen.sentinels.retain(|node| !node.is_of(map.cluster, backend.node()));
             let known = self.get(info.id).map(Arc::unwrap_or_clone);

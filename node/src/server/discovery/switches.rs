@@ -28,7 +28,7 @@ impl Named {
             return;
         }
         let (mut before, mut switches) = (std::mem::take(&mut self.0), BTreeMap::new());
-        for info in &map.namespaces {
+        for info in map.served_namespaces() {
             let mut named = before.remove(&info.id).unwrap_or_default();
             let switch = follow(&mut named, &shared.backend.directory(map, info));
             switches.extend(switch.map(|switch| (info.id, switch)));

@@ -150,6 +150,12 @@ async fn execute(
     let mut homes = Vec::new();
     for Move { moved, home, failed_over_from, is_done } in &plan.moves {
         let (name, home, failed_over_from) = (moved.namespace.clone(), *home, *failed_over_from);
+        // The plan moves a home to a loading copy only if the operator has forced that.
+        let is_loading = snapshot.regions().condition(target, &name).has(Defect::Loading);
+        if is_loading && moved.from.as_ref() != Some(&moved.to) {
+            let (lines, _) = clusters.pds(target)?.end_loading(&name, false).await?;
+            report.say(lines.join("; "));
+        }
         if !is_done {
             clusters.call(target, PdRequest::SetHome { name, home, failed_over_from }).await?;
         }

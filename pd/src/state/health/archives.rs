@@ -10,7 +10,7 @@ impl State {
         self.live.shown.nodes.iter().filter_map(|name| self.report_of(name))
     }
 
-    pub(super) fn archives(&self) -> Vec<ArchiveStatus> {
+    pub(in crate::state) fn archives(&self) -> Vec<ArchiveStatus> {
         ArchiveStatus::combine(self.node_reports().flat_map(|report| report.archives.clone()))
     }
 

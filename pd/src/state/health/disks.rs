@@ -232,7 +232,8 @@ impl State {
         let mut sizes: BTreeMap<NamespaceId, u64> = BTreeMap::new();
         for load in self.live.loads.get(node)?.groups.iter().filter(|it| it.bytes > 0) {
             let Some(group) = self.durable.groups.get(&load.group) else { continue };
-            let size = sizes.entry(group.namespace).or_default();
+            let split = self.durable.namespaces.get(&group.namespace)?.info.options.split;
+            let size = sizes.entry(split.map_or(group.namespace, |it| it.target)).or_default();
             *size = size.saturating_add(load.bytes);
         }
         let (id, _) = sizes.into_iter().max_by_key(|(_, bytes)| *bytes)?;

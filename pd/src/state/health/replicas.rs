@@ -235,14 +235,14 @@ impl State {
             kept.chain(leaving).any(|replica| is_missing(group.id, replica))
                 || wanted.is_some_and(|wanted| group.replicas.len() < usize::from(wanted))
         };
-        groups.filter(lacks_one).count()
+        groups.filter(|it| !self.is_starting_child(it)).filter(lacks_one).count()
     }
 
     /// One line for each live node and each condition that its replicas are in.
     pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>) {
         let highest = self.highest_applied();
         let mut found: BTreeMap<(&String, Condition), (Vec<_>, u64)> = BTreeMap::new();
-        for group in self.durable.groups.values() {
+        for group in self.durable.groups.values().filter(|it| !self.is_starting_child(it)) {
             for replica in
                 group.replicas.iter().filter(|it| self.live.shown.nodes.contains(&it.node))
             {

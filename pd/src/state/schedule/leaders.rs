@@ -7,7 +7,7 @@ use super::operations::Backlog;
 use crate::state::State;
 use crate::state::durable::GroupRecord;
 use flotilla_topology::api::{OperationKind, OperationState};
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::placement::{GroupLeader, Host, balance_leaders};
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ impl State {
     pub(super) fn plan_leaders(&mut self, backlog: &mut Backlog) {
         let schedule = self.schedule();
         // Replica moves change which leaders are possible, so evening out comes after them.
-        let evens_out = self.balances()
+        let evens_out = self.evens_out()
             && schedule.moves.is_empty()
             && !self.durable.groups.values().any(|it| self.awaits_load(&it.preferred_leader));
         if !evens_out && schedule.rules.namespaces.is_empty() {
@@ -147,15 +147,22 @@ impl State {
         durable.schedule.transfers.insert(group, operation);
     }
 
+    fn candidates(&self, group: &GroupRecord) -> Vec<String> {
+        self.leader_candidates(group.namespace, group.replicas.iter().map(|it| &it.node))
+    }
+
     /// The nodes that may be preferred: those in the leaders' datacenter if the group has any,
     /// and not drained if it has others.
-    fn candidates(&self, group: &GroupRecord) -> Vec<String> {
-        let wanted = self.durable.placement(group.namespace).leader_datacenter.as_ref();
+    pub(super) fn leader_candidates<'a>(
+        &self,
+        namespace: NamespaceId,
+        nodes: impl Iterator<Item = &'a String> + Clone,
+    ) -> Vec<String> {
+        let wanted = self.durable.placement(namespace).leader_datacenter.as_ref();
         let rank = |node: &String| {
             let datacenter = self.durable.nodes.get(node).map(|it| &it.info.datacenter);
             (wanted.is_some() && datacenter != wanted, self.schedule().rules.drained.contains(node))
         };
-        let nodes = group.replicas.iter().map(|replica| &replica.node);
         let best = nodes.clone().map(rank).min();
         nodes.filter(|node| Some(rank(node)) == best).cloned().collect()
     }

@@ -50,7 +50,7 @@ impl State {
     }
 
     /// Whether the first size of a group is still to come.
-    pub(super) fn awaits_size(&self, group: &GroupRecord) -> bool {
+    pub(in crate::state) fn awaits_size(&self, group: &GroupRecord) -> bool {
         self.weighs()
             && self.group_load(group).is_none()
             && group.replicas.iter().any(|replica| self.is_up(replica))
@@ -169,7 +169,8 @@ impl State {
             }
         }
         for group in self.durable.groups.values() {
-            let bytes = self.group_size(group).value();
+            let filled = self.final_child_bytes(group);
+            let bytes = self.group_size(group).value().max(filled.unwrap_or(0));
             for replica in &group.replicas {
                 let stored = self.replica_load(&replica.node, group.id).map_or(0, |it| it.bytes);
                 // A voter is complete, even if it is far smaller than replicas with more garbage.
@@ -177,7 +178,10 @@ impl State {
                     Some((_, voters)) => !voters.contains(&replica.id),
                     None => stored < bytes / 2,
                 };
-                if is_arriving || self.map.placement.joining.contains(&replica.id) {
+                if is_arriving
+                    || filled.is_some()
+                    || self.map.placement.joining.contains(&replica.id)
+                {
                     disks.reserve(&replica.node, bytes.saturating_sub(stored));
                 }
             }

@@ -2,6 +2,7 @@
 
 pub(super) mod assignments;
 pub(super) mod auto_fence;
+mod children;
 mod leaders;
 mod loads;
 pub(super) mod moves;

@@ -15,10 +15,10 @@ use flotilla_topology::api::{
     ClusterMap, Operation, OperationKind, OperationState, PlacementRules, ReplicaMove,
     ScheduleStatus,
 };
-use flotilla_topology::ids::{Epoch, GroupId};
+use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// The highest allowed [`ScheduleSettings::moves_max`].
@@ -77,6 +77,9 @@ pub struct Schedule {
     /// The upgrade from format level 1 has paused automatic moves, and no operator has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused_by_upgrade: bool,
+    /// The staging namespaces of splits whose copy may be wrong. PD drops them instead of swapping.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub spoiled_splits: BTreeSet<NamespaceId>,
 }
 
 impl Schedule {
@@ -142,7 +145,7 @@ impl Schedule {
         self.moves.iter().find(|step| step.group == group)
     }
 
-    pub(super) fn count_step(&mut self, id: u64) {
+    pub(in crate::state) fn count_step(&mut self, id: u64) {
         if let Some(operation) = self.operation_mut(id) {
             operation.done += 1;
         }
@@ -341,6 +344,9 @@ impl State {
         // A replica that is rebuilt is a problem, and that line has its progress.
         let status = self.schedule_with_copies(|it| !matches!(it, OperationKind::Rebuild { .. }));
         for Operation { id, kind, state, done, total, detail } in status.active() {
+            if matches!(kind, OperationKind::Split { .. }) {
+                continue; // `split_notices` has its progress
+            }
             let (state, colon) = (state.word(), if detail.is_empty() { "" } else { ": " });
             lines.push(format!(
                 "operation {id} ({kind}) is {state}, {done} of {total} steps done{colon}{detail}"

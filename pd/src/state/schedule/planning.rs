@@ -88,14 +88,20 @@ impl State {
         let leaving = round.free_space(backlog);
         content.retain(|index| !leaving.contains(index));
         self.live.rounds.no_room =
-            if before.balances() { round.rebalance(content, backlog) } else { None };
+            if before.evens_out() { round.rebalance(content, backlog) } else { None };
         for (kind, group, change) in &round.decided {
             let operation = self.schedule_mut().begin(kind);
             self.start_move(operation, *group, change);
         }
     }
 
-    /// Whether PD evens out replicas and leaders at the moment.
+    /// Whether PD evens out replicas and leaders at the moment. During a split the nodes hold some
+    /// data twice, so such moves would have to be undone.
+    pub(super) fn evens_out(&self) -> bool {
+        self.balances() && !self.has_splits()
+    }
+
+    /// Whether PD may make moves that no group needs.
     pub(super) fn balances(&self) -> bool {
         self.settings.schedule.rebalance && !self.schedule().rules.paused
     }

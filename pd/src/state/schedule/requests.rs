@@ -214,6 +214,7 @@ impl State {
             let state = format!("namespace `{name}` already has these settings");
             return Ok(unchanged(self.schedule().running(&kind), state));
         }
+        self.check_not_splitting(&info)?;
         let spec = NamespaceSpec { replicas: after.replicas, ..info.spec.clone() };
         crate::state::namespaces::check_spec(&spec)?;
         self.set_shape(info.id, &after);
@@ -382,6 +383,10 @@ impl State {
                 self.schedule_mut().rules.pinned_leaders.remove(group);
                 lines.push(format!("PD chooses the leader of group {group} again"));
             }
+            (OperationKind::Split { namespace }, _) => refuse!(
+                "operation {id} is a split: cancel it with `flotilla namespace split {namespace} \
+                 --cancel`"
+            ),
             // PD would start it again in the next round.
             _ if kind.is_automatic() => lines.extend(self.set_paused(true).lines),
             _ if has_steps(kind) => refuse!(

@@ -47,6 +47,8 @@ def home_plan(status: Any, first_home: str) -> dict[str, Any]:
     """The arguments of each command to run, and the namespaces that then still miss the RPO."""
     policies, homes = policies_of(status), homes_of(status)
     namespaces = [it for map_ in maps_of(status) for it in map_["namespaces"]]
+    # The staging namespace of a split serves no client.
+    namespaces = [it for it in namespaces if "split" not in it]
     names = dict.fromkeys(it["name"] for it in namespaces)
     # An unsynced `default` is not skipped: the command then fails the run, with its reason.
     local = {it["name"] for it in namespaces if not it["synced"]} - {"default"}

@@ -9,12 +9,14 @@ from typing import Any
 
 from ansible.errors import AnsibleFilterError
 
+FROM_PEERS_LEVEL = 5
+
 
 def is_bootstrapped(status: Any) -> bool:
     return not status["silent"] and all(it["map"]["namespaces"] for it in status["clusters"])
 
 
-def creation(namespace: Any, source: Any, target: Any) -> list[str]:
+def creation(namespace: Any, source: Any, target: Any, is_served: bool) -> list[str]:
     """The arguments that create a namespace of the map `source` in the cluster of `target`."""
     options = namespace.get("options", {})
     replicas = max(n for n in (1, 3, 5) if n <= min(namespace["replicas"], len(target["nodes"])))
@@ -23,12 +25,14 @@ def creation(namespace: Any, source: Any, target: Any) -> list[str]:
     routing = (
         [f"--route-prefix={rule['delimiter']}", f"--route-parts={rule['parts']}"] if rule else []
     )
+    loads = is_served and target.get("level", 1) >= FROM_PEERS_LEVEL
     return [
         *("namespace", "create", f"--cluster={target['name']}", "--synced"),
         f"--partitions={namespace['partitions']}",
         f"--replicas={replicas}",
         f"--publish={options.get('publish', 'local')}",
         *(["--colocated"] if options.get("colocated") else []),
+        *(["--from-peers"] if loads else []),
         *routing,
         *(f"--home={home}" for home in homes),
         *("--", namespace["name"]),
@@ -38,11 +42,16 @@ def creation(namespace: Any, source: Any, target: Any) -> list[str]:
 def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
     """The arguments of each `flotilla` command to run."""
     maps = [cluster["map"] for cluster in status["clusters"]]
-    synced = {it["name"]: (it, map_) for map_ in maps for it in map_["namespaces"] if it["synced"]}
-    commands = []
+    # The staging namespace of a split belongs to its cluster alone.
+    copies = [(it, map_) for map_ in maps for it in map_["namespaces"] if "split" not in it]
+    synced = {it["name"]: (it, map_) for it, map_ in copies if it["synced"]}
+    # A database that only the new cluster has is created empty elsewhere, which ends its loading.
+    served = {it["name"] for it, _ in copies if not it.get("from_peers")}
+    commands, creations = [], []
     for target in maps:
         there = {it["name"]: it["synced"] for it in target["namespaces"]}
-        commands += [creation(*synced[name], target) for name in synced if name not in there]
+        missing = [name for name in synced if name not in there]
+        creations += [creation(*synced[name], target, name in served) for name in missing]
         unsynced = [name for name in synced if name in there and not there[name]]
         if unsynced and not may_enable_sync:
             raise AnsibleFilterError(
@@ -51,7 +60,8 @@ def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
             )
         if unsynced:
             commands.append(["namespace", "sync", f"--cluster={target['name']}", "--", *unsynced])
-    return commands
+    # A new copy needs a peer that syncs the namespace already.
+    return commands + creations
 
 
 class FilterModule:

@@ -59,6 +59,24 @@
   ansible.builtin.import_tasks: binary.yml
   when: flotilla_plan.start | length > 0
 
+# A PD that has created its databases already ignores the file.
+- name: Have the databases of a new region answer LOADING until they are whole
+  when: flotilla_adding_region and 'pd' in flotilla_plan.start and not ansible_check_mode
+  block:
+    - name: Create the state directory, as systemd would
+      ansible.builtin.file: { path: /var/lib/flotilla, state: directory, mode: "0755" }
+
+    - name: Create PD's directory and its marker
+      ansible.builtin.file:
+        path: "{{ flotilla_dir }}/{{ item.path }}"
+        state: "{{ item.state }}"
+        owner: flotilla
+        group: flotilla
+        mode: "{{ item.mode }}"
+      loop:
+        - { path: pd, state: directory, mode: "0700" }
+        - { path: pd/from-peers, state: touch, mode: "0600" }
+
 - name: Start processes, and enable them at boot
   ansible.builtin.systemd:
     name: flotilla-{{ item }}

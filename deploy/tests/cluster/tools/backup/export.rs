@@ -85,7 +85,7 @@ impl Export {
         command.env("PYTHONPATH", std::env::join_paths(paths).unwrap()).output().unwrap()
     }
 
-    fn query(&self, sql: &str) -> Json {
+    pub fn query(&self, sql: &str) -> Json {
         json(self.duckdb(&["query", sql]))
     }
 

@@ -81,6 +81,13 @@ impl Pattern {
     }
 }
 
+/// Whether a BY or GET pattern may name keys outside the slot of the sorted key.
+pub(crate) fn may_read_other_slots(routing: Routing, args: &[Bytes]) -> bool {
+    let [_, key, options @ ..] = args else { return false };
+    let is_valid = |only_slot| Query::parse(only_slot, options, true).is_ok();
+    !is_valid(Some((routing, routing.slot(key)))) && is_valid(None)
+}
+
 fn joined(parts: [&Bytes; 3]) -> Bytes {
     Bytes::from(parts.map(|part| &part[..]).concat())
 }

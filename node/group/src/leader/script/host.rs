@@ -6,7 +6,7 @@ use crate::leader::{Leader, LeaderClock};
 use crate::messages::script::Caller;
 use bytes::Bytes;
 use flotilla_eval::admission::admit;
-use flotilla_eval::colocation::{may_use_together, uses_all_keys};
+use flotilla_eval::colocation::{may_use_together, needs_all_slots, uses_all_keys};
 use flotilla_model::MessageKind;
 use flotilla_model::view::Rows;
 use flotilla_protocol::acl::{Rights, namespace_named};
@@ -32,6 +32,8 @@ pub(super) struct Commands<'a> {
     pub(super) may_write: bool,
     /// Why the host aborted the call: an error for the client, or a failed read.
     pub(super) end: Option<io::Result<Reply>>,
+    /// The call has executed a command that more partitions may refuse.
+    pub(super) mixed: bool,
 }
 
 /// Why a command was not executed.
@@ -75,6 +77,15 @@ impl Host for Commands<'_> {
 }
 
 impl Commands<'_> {
+    /// Counts a finished call that has mixed slots, unless the router saw that in the declared
+    /// keys. A postponed call counts when it is repeated.
+    pub(super) fn count_mixed(&self, name: &'static str, declared: &[Bytes]) {
+        let is_in_slot = |key: &Bytes| Some(self.leader.policy.slot(key)) == self.draft.slot;
+        if self.mixed && !self.draft.is_postponed && declared.iter().all(is_in_slot) {
+            self.leader.mixed_scripts.count(name);
+        }
+    }
+
     fn execute(&mut self, args: Vec<Bytes>) -> Result<Reply, Refusal> {
         let command = parse(args)?;
         self.check_kind(&command)?;
@@ -151,7 +162,9 @@ impl Commands<'_> {
         let mut slots =
             self.draft.slot.into_iter().chain(command.keys().map(|key| routing.slot(key)));
         let first = slots.next();
-        let slots = first.into_iter().chain(slots);
+        // A call without a declared key runs in the first group, so any key may be out of its reach.
+        let (own, mut mixed) = (self.draft.slot, false);
+        let slots = first.into_iter().chain(slots).inspect(|slot| mixed |= Some(*slot) != own);
         if !may_use_together(&leader.policy, is_synced, leader.context.slots, slots) {
             let part = if routing.is_key() { "{hash tag}" } else { "routing prefix" };
             return Err(Refusal::Error(Reply::error(format!(
@@ -159,6 +172,8 @@ impl Commands<'_> {
                  give all keys one {part}, or use a colocated namespace",
             ))));
         }
+        let has_all_slots = leader.context.slots == SlotRange::ALL;
+        self.mixed |= mixed || (has_all_slots && needs_all_slots(routing, command));
         self.draft.slot = first;
         Ok(())
     }

@@ -111,6 +111,25 @@ fn short_scripts_count_towards_the_time_limit_of_a_transaction() {
 }
 
 #[test]
+fn a_call_counts_once_if_only_the_leader_sees_its_mixed_slots() {
+    let get = "for _, key in ipairs(ARGV) do redis.call('get', key) end";
+    for (synced, body, keys, expected) in [
+        (false, get, "1 a a {a}x", 0),
+        (false, get, "0", 0),
+        (false, get, "2 a b a b", 0),
+        (false, get, "1 a b c", 1),
+        (false, get, "0 a", 1),
+        (false, "return redis.call('dbsize')", "1 a", 1),
+        (true, get, "1 a b", 0),
+    ] {
+        let mut solo = Solo::new(synced);
+        eval(&mut solo, body, keys);
+        let counted: u64 = solo.leader.mixed_scripts.take().values().sum();
+        assert_eq!(counted, expected, "{body} {keys}");
+    }
+}
+
+#[test]
 fn undeclared_keys_follow_the_placement_rule() {
     // The slots of a, b and c are 15495, 3300 and 7365.
     let set = "for _, key in ipairs(ARGV) do redis.call('set', key, 1) end return 'done'";

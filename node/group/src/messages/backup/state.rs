@@ -54,6 +54,14 @@ wire! { struct Hold {
 impl Hold {
     /// The key of the row.
     pub const ROW: [u8; 1] = [0x73];
+    /// The id under which the copy of a split follows a parent. It is no archive, and does not
+    /// count towards [`HOLDS_MAX`].
+    pub const SPLIT: u64 = u64::from_be_bytes(*b"\0\0\0split");
+
+    /// Whether it belongs to the copy of a split.
+    pub fn is_of_split(&self) -> bool {
+        self.archive == Hold::SPLIT
+    }
 
     /// The value of the row.
     pub fn encode_all(holds: &[Hold]) -> Bytes {
@@ -62,11 +70,16 @@ impl Hold {
 
     pub fn decode_all(value: &Bytes) -> Result<Vec<Hold>, DecodeError> {
         decode_payload(VERSION, Decoder::new(value), |input| {
-            take_list(input, HOLDS_MAX, 1, Hold::take)
+            take_list(input, HOLDS_MAX + 1, 1, Hold::take)
         })
     }
 
-    /// The holds of a group.
+    /// The holds of a group's archives and exports.
+    pub fn of_followers(rows: &dyn Rows) -> io::Result<Vec<Hold>> {
+        Ok(Hold::read(rows)?.into_iter().filter(|hold| !hold.is_of_split()).collect())
+    }
+
+    /// All holds of a group.
     pub fn read(rows: &dyn Rows) -> io::Result<Vec<Hold>> {
         let holds = rows.get(&Hold::ROW)?.map(|value| Hold::decode_all(&value));
         Ok(holds.transpose().map_err(io::Error::other)?.unwrap_or_default())

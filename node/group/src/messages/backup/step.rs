@@ -1,6 +1,7 @@
 //! The steps of archives and restores that go through a group's log.
 
 use super::in_place::InPlaceStep;
+use super::split::SplitStep;
 use super::state::{Hold, Progress};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
@@ -56,9 +57,11 @@ pub enum Step {
     Abort { attempt: u64 },
     /// A step of a restore into a live group.
     InPlace(InPlaceStep),
+    /// A step of a split.
+    Split(SplitStep),
 }
 
-wire! { enum Step, "a step of an archive or a restore (0 to 7)" {
+wire! { enum Step, "a step of an archive, a restore or a split (0 to 8)" {
     0 => Hold(hold),
     1 => Release { archive: u64, dry_run },
     2 => Inspect,
@@ -67,15 +70,16 @@ wire! { enum Step, "a step of an archive or a restore (0 to 7)" {
     5 => Commit { attempt: u64, batches: varint, definitions },
     6 => Abort { attempt: u64 },
     7 => InPlace(step),
+    8 => Split(step),
 }}
 
 impl Step {
     /// Its tag among the requests of RPC kind 23, which refuses it: a node may not restore.
     pub(crate) const ASK_TAG: u8 = 120;
 
-    /// Whether it is part of a restore.
+    /// Whether it is part of a restore, or needs the same rights.
     pub fn restores(&self) -> bool {
-        !matches!(self, Step::Hold(_) | Step::Release { .. })
+        !matches!(self, Step::Hold(_) | Step::Release { .. } | Step::Split(SplitStep::Inspect))
     }
 
     /// The bytes of a batch that its checksum covers.

@@ -28,8 +28,10 @@ pub(super) fn reason(group: &Group, rows: &dyn Rows) -> io::Result<Option<String
     let mut overlay = Overlay::new();
     let view = View::new(rows, &mut overlay);
     let incarnation = group.context.origin.incarnation;
-    let what = if group.policy.get().loading || LocalRow::read(&view)?.rewinding {
+    let what = if LocalRow::read(&view)?.rewinding {
         "its rewind to a peer's copy"
+    } else if group.policy.get().loading {
+        "its first sync or its rewind to a peer's copy"
     } else if IncarnationState::read(&view)?
         .is_some_and(|it| it.life < incarnation || !it.is_whole())
     {

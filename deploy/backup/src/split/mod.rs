@@ -1,0 +1,248 @@
+//! Splits a namespace: copies the rows and logs of its groups, the *parents*, to new groups, the
+//! *children*, and has PD swap them. See `docs/internals/splits.md`.
+//!
+//! All state is in PD and in the groups, so the command may be killed at any time. A later run
+//! takes the children over, and an earlier one that is still alive then ends with an error.
+
+mod copy;
+mod estimate;
+mod feed;
+mod pace;
+mod parent;
+mod staging;
+mod stop;
+
+use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+use crate::error::{Error, Result};
+use copy::Copier;
+use flotilla_group::messages::backup::{Answer, SplitGate, SplitStep, Step};
+use flotilla_topology::api::{
+    ClusterMap, OperationState, SchedulePlan, SplitProgress, SplitRequest,
+};
+use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::policy::SplitPhase;
+use futures::{StreamExt, TryStreamExt, stream};
+use parent::{Setback, Shared};
+use staging::{Stage, Staging, await_pd};
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often one command starts a copy from nothing.
+const STARTS_MAX: u32 = 3;
+/// How long a split waits for PD to delete the old groups of the previous one.
+const EARLIER_SPLIT_TIMEOUT: Duration = Duration::from_secs(120);
+const MAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
+const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long an interrupted command tries to end its pause. PD also ends it by itself.
+const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the operator is shown meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub enum Event<'a> {
+    /// PD has accepted the split with this plan.
+    Started(&'a [String]),
+    /// So many bytes of rows are copied.
+    Copied { progress: SplitProgress, bytes: u64 },
+    /// Why the split takes longer.
+    Delayed(&'a str),
+}
+
+/// A finished split.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Finished {
+    /// Whether the groups had not been swapped before this command.
+    pub changed: bool,
+    /// PD's description.
+    pub plan: Vec<String>,
+    /// The bytes of the copied rows, including those of earlier runs.
+    pub bytes: u64,
+    /// The time from the start of the last pause until all children were seen to serve; `None`
+    /// if another run made the swap.
+    pub pause: Option<Duration>,
+}
+
+/// The split of one namespace.
+pub struct Splitter<'a> {
+    cluster: &'a Cluster,
+    name: &'a str,
+    partitions: u32,
+    force: bool,
+    staging: Cell<Option<Staging<'a>>>,
+}
+
+impl<'a> Splitter<'a> {
+    /// `force` accepts that commands have recently mixed slots.
+    pub fn new(cluster: &'a Cluster, name: &'a str, partitions: u32, force: bool) -> Splitter<'a> {
+        Splitter { cluster, name, partitions, force, staging: Cell::new(None) }
+    }
+
+    /// Starts or resumes the split, and returns when the new groups serve.
+    pub async fn run(&self, notify: &dyn Fn(Event<'_>)) -> Result<Finished> {
+        self.await_earlier_split(notify).await?;
+        let (cluster, name, force) = (self.cluster, self.name, self.force);
+        let (mut finished, mut starts) = (Finished::default(), 0);
+        let (children, paused) = loop {
+            let plan = self.ask(SplitRequest::Start { partitions: self.partitions, force }).await?;
+            notify(Event::Started(&plan.lines));
+            finished.plan = plan.lines;
+            let map = self.fetch_map().await?;
+            let target = map.namespace_named(name).ok_or_else(|| self.cancelled())?;
+            if target.spec.partitions == self.partitions {
+                break (ids_of(&map, target.id), None);
+            }
+            let info = map.split_of(target.id).map(|(info, _)| info);
+            let info = info.filter(|it| it.spec.partitions == self.partitions);
+            let id = info.ok_or_else(|| self.cancelled())?.id;
+            let children = ids_of(&map, id);
+            let child = *children.first().ok_or_else(unexpected)?;
+            let staging = Staging { cluster, name, target: target.id, id, child };
+            self.staging.set(Some(staging));
+            let (estimate, large_entry) = Default::default();
+            let shared = Shared {
+                cluster,
+                run: rand::random(),
+                routing: target.options.routing,
+                estimate,
+                large_entry,
+            };
+            let copied = Copier { shared: &shared, staging, force, notify }.run(&map).await;
+            (finished.changed, finished.bytes) = (true, shared.estimate.borrow().copied());
+            let why = match copied {
+                Ok(paused) => break (children, Some(paused)),
+                Err(setback) => self.reason_to_start_over(staging, plan.operation, setback).await?,
+            };
+            let Some(why) = why else { break (children, None) };
+            starts += 1;
+            if starts == STARTS_MAX {
+                return Err(Error::Refused(format!(
+                    "the split has failed {STARTS_MAX} times, and `{name}` is unchanged: {why}"
+                )));
+            }
+            notify(Event::Delayed(&format!("starting over: {why}")));
+        };
+        stop::stop_at("swapped").await;
+        // A namespace may also have had this many partitions from the start.
+        let map = cluster.map();
+        let has_parents = finished.changed
+            || map.namespace_named(name).is_some_and(|it| map.split_of(it.id).is_some());
+        let opened = stream::iter(children).map(|child| self.await_open(child, has_parents));
+        opened.buffer_unordered(GROUPS_AT_ONCE).try_collect::<()>().await.map_err(|error| {
+            error.within("the groups are swapped, but ", "; see `flotilla status`")
+        })?;
+        Ok(Finished { pause: paused.map(|at| at.elapsed()), ..finished })
+    }
+
+    /// Ends any pause, after the future of [`Splitter::run`] was dropped.
+    pub async fn interrupt(&self) {
+        if let Some(staging) = self.staging.get() {
+            let _ = tokio::time::timeout(INTERRUPT_TIMEOUT, staging.end_pause()).await;
+        }
+    }
+
+    /// How to go on with an unfinished split, as the end of a message.
+    pub fn advice(&self) -> String {
+        format!(
+            "; repeat this command to resume, or give up with `flotilla namespace split {} \
+             --cancel`",
+            self.name
+        )
+    }
+
+    /// Returns why the children are gone and may be made again; `None` if they were swapped.
+    async fn reason_to_start_over(
+        &self,
+        staging: Staging<'_>,
+        operation: Option<u64>,
+        setback: Setback,
+    ) -> Result<Option<String>> {
+        let unfinished = |error: Error| error.within("", &self.advice());
+        if let Setback::Failed(error @ Error::Unreachable(_)) = setback {
+            return Err(unfinished(error));
+        }
+        self.cluster.check_not_replaced().await?;
+        match (staging.stage().await.map_err(unfinished)?, setback) {
+            (Stage::Swapped, _) => Ok(None),
+            (Stage::Dropped, _) => {
+                self.fetch_map().await?;
+                let status = self.cluster.recent_status().ok_or_else(|| self.cancelled())?;
+                // Only PD's own decision is a reason to start again, and never an operator's.
+                let mut all = status.schedule().into_iter().flat_map(|it| &it.operations);
+                let own = all.find(|it| Some(it.id) == operation);
+                let failed = own.filter(|it| it.state == OperationState::Failed);
+                Ok(Some(failed.ok_or_else(|| self.cancelled())?.detail.clone()))
+            }
+            (_, Setback::Gap(group)) => {
+                if !self.ask(SplitRequest::Cancel).await?.changed {
+                    return Err(self.cancelled());
+                }
+                Ok(Some(format!(
+                    "group {group} no longer has the log that the copy needs; the copy was stopped \
+                     for too long, or clients write faster than it"
+                )))
+            }
+            (_, Setback::Superseded) => Err(Error::Refused(format!(
+                "another command has taken over the split of `{}`: let it finish, or repeat this \
+                 one if it has ended",
+                self.name
+            ))),
+            (_, Setback::Failed(error)) => Err(unfinished(error)),
+        }
+    }
+
+    async fn await_earlier_split(&self, notify: &dyn Fn(Event<'_>)) -> Result<()> {
+        let blocks = |map: Arc<ClusterMap>| {
+            let target = map.namespace_named(self.name);
+            let target = target.filter(|it| it.spec.partitions < self.partitions);
+            let split = target.and_then(|it| map.split_of(it.id));
+            split.is_some_and(|(_, split)| split.phase == SplitPhase::Swapped)
+        };
+        if blocks(self.cluster.map()) {
+            notify(Event::Delayed("waiting until the old groups of the last split are deleted"));
+            // After the timeout, PD's refusal names the cause.
+            let began = Instant::now();
+            while began.elapsed() < EARLIER_SPLIT_TIMEOUT && blocks(self.fetch_map().await?) {
+                tokio::time::sleep(MAP_POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn await_open(&self, child: GroupId, has_parent: bool) -> Result<()> {
+        let began = Instant::now();
+        while began.elapsed() < LEADER_TIMEOUT {
+            match self.cluster.step(child, Step::Split(SplitStep::Inspect), LEADER_TIMEOUT).await? {
+                Answer::Split(state) if state.gate == SplitGate::Staged => {
+                    tokio::time::sleep(OPEN_POLL_INTERVAL).await;
+                }
+                Answer::Split(state) if has_parent && state.lineage.is_none() => {
+                    return Err(Error::Refused(format!("group {child} has lost its data")));
+                }
+                Answer::Split(_) => return Ok(()),
+                _ => return Err(unexpected()),
+            }
+        }
+        Err(Error::Unreachable(format!("group {child} does not serve yet")))
+    }
+
+    async fn ask(&self, request: SplitRequest) -> Result<SchedulePlan> {
+        await_pd(|| self.cluster.plan_split(self.name, request, false)).await
+    }
+
+    async fn fetch_map(&self) -> Result<Arc<ClusterMap>> {
+        await_pd(|| self.cluster.confirm()).await?;
+        Ok(self.cluster.map())
+    }
+
+    fn cancelled(&self) -> Error {
+        Error::Refused(format!(
+            "the split of `{}` was cancelled by another command or by PD",
+            self.name
+        ))
+    }
+}
+
+fn ids_of(map: &ClusterMap, namespace: NamespaceId) -> Vec<GroupId> {
+    map.groups_of(namespace).map(|group| group.id).collect()
+}

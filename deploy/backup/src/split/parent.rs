@@ -1,0 +1,307 @@
+//! Copies one parent to its children. The next rows or entries are read while the last ones load.
+//!
+//! Any future here may be dropped: a batch stays in the [`Feed`] until it is acknowledged.
+
+use super::estimate::Estimate;
+use super::feed::{Child, Feed, FeedError, slowest};
+use super::pace::Round;
+use super::stop::stop_at;
+use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
+use crate::error::Error;
+use crate::log::{self, ENTRY_BYTES_MAX, Selection};
+use bytes::Bytes;
+use flotilla_group::messages::backup::{Answer, Call, Hold, Position, SplitState, SplitStep, Step};
+use flotilla_model::view::Row;
+use flotilla_topology::api::GroupInfo;
+use flotilla_topology::ids::{Epoch, GroupId};
+use flotilla_topology::routing::Routing;
+use futures::{StreamExt, TryStreamExt, future, stream};
+use std::cell::RefCell;
+use std::time::{Duration, Instant};
+
+/// How long rows are read from one snapshot. The log grows meanwhile.
+const ROWS_TIME: Duration = Duration::from_secs(3);
+/// Answers of about a mebibyte each that are read ahead.
+const PAGES_AHEAD: usize = 4;
+/// Batches in flight to one child.
+const LOADS_AT_ONCE: usize = 3;
+/// Children of one parent that are sent requests at the same time.
+const CHILDREN_AT_ONCE: usize = 256;
+/// How often the hold is moved.
+const HOLD_INTERVAL: Duration = Duration::from_secs(2);
+/// A node releases a snapshot that is not renewed for a minute.
+const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+/// During a pause, a group that does not take a request for this long ends the attempt.
+const PAUSED_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// Why a copy cannot go on.
+#[derive(Debug)]
+pub(super) enum Setback {
+    /// This parent no longer has the log that the children need.
+    Gap(GroupId),
+    /// A group has left this run or this attempt.
+    Superseded,
+    Failed(Error),
+}
+
+impl From<Error> for Setback {
+    fn from(error: Error) -> Setback {
+        Setback::Failed(error)
+    }
+}
+
+/// What the copies of all parents share.
+pub(super) struct Shared<'a> {
+    pub(super) cluster: &'a Cluster,
+    /// Identifies this run to the children, and its snapshots to the parents.
+    pub(super) run: u64,
+    pub(super) routing: Routing,
+    pub(super) estimate: RefCell<Estimate>,
+    /// Locked while an entry that takes several answers is in memory.
+    pub(super) large_entry: tokio::sync::Mutex<()>,
+}
+
+/// Runs so many futures at a time until one fails. The results are in no particular order.
+pub(super) async fn all<T>(
+    at_once: usize,
+    work: impl Iterator<Item = impl Future<Output = Result<T, Setback>>>,
+) -> Result<Vec<T>, Setback> {
+    stream::iter(work).buffer_unordered(at_once).try_collect().await
+}
+
+fn state_in(answer: Answer) -> Result<SplitState, Setback> {
+    match answer {
+        Answer::Split(state) => Ok(state),
+        Answer::Gone => Err(Setback::Superseded),
+        _ => Err(unexpected().into()),
+    }
+}
+
+async fn step(
+    cluster: &Cluster,
+    group: GroupId,
+    step: SplitStep,
+    timeout: Duration,
+) -> Result<SplitState, Setback> {
+    state_in(cluster.step(group, Step::Split(step), timeout).await?)
+}
+
+async fn load(cluster: &Cluster, child: &mut Child, timeout: Duration) -> Result<(), Setback> {
+    let mut loaded = 0;
+    if let Some(node) = &child.leader {
+        let calls = child.unsent.iter().map(|call| cluster.call(node, call));
+        let mut answers = stream::iter(calls).buffered(LOADS_AT_ONCE);
+        while let Some(Ok(Answer::Split(state))) = answers.next().await {
+            (loaded, child.at) = (loaded + 1, state.at);
+        }
+    }
+    // After a batch has arrived early or the leader has changed, the rest go one at a time.
+    for call in &child.unsent[loaded..] {
+        let (answer, node) = cluster.at_leader(child.group, call, timeout).await?;
+        (child.at, child.leader) = (state_in(answer)?.at, Some(node));
+    }
+    child.unsent.clear();
+    Ok(())
+}
+
+/// The next rows of a snapshot, and the row after them.
+async fn read_rows(
+    shared: &Shared<'_>,
+    (node, group): (&str, GroupId),
+    from: Bytes,
+) -> Result<(Vec<Row>, Option<Bytes>), Setback> {
+    let (mut read, mut next_row) = (Vec::new(), Some(from));
+    for _ in 0..PAGES_AHEAD {
+        let Some(from) = next_row.take() else { break };
+        let call = Call::SplitRows { session: shared.run, group, from };
+        let Answer::Rows { mut rows, next } = shared.cluster.call(node, &call).await? else {
+            let why = format!("node {node} has lost its snapshot of group {group}");
+            return Err(Error::Unreachable(why).into());
+        };
+        read.append(&mut rows);
+        next_row = next;
+    }
+    Ok((read, next_row))
+}
+
+/// The copy of one parent.
+pub(super) struct Parent<'a> {
+    shared: &'a Shared<'a>,
+    group: GroupId,
+    feed: Feed,
+    hold_moved: Instant,
+    /// The answer to the latest freeze.
+    frozen: SplitState,
+}
+
+impl<'a> Parent<'a> {
+    /// Retains the parent's log, and takes its children over from any earlier run. `staged` has the
+    /// children of all parents by slot, and is from the map with the epoch `since`.
+    pub(super) async fn begin(
+        shared: &'a Shared<'a>,
+        (info, stored_bytes): (&GroupInfo, u64),
+        (staged, since): (&[&GroupInfo], Epoch),
+    ) -> Result<Parent<'a>, Setback> {
+        let (cluster, run, group) = (shared.cluster, shared.run, info.id);
+        let own = staged.iter().filter(|it| it.slots.intersects(&info.slots));
+        let children = Vec::from_iter(own.map(|it| Child::new(it.id, it.slots)));
+        if children.is_empty() {
+            return Err(unexpected().into());
+        }
+        let held = step(cluster, group, SplitStep::Follow { since }, LEADER_TIMEOUT).await?.at;
+        let begin = SplitStep::Begin { parent: group, run };
+        let begun =
+            children.iter().map(|it| step(cluster, it.group, begin.clone(), LEADER_TIMEOUT));
+        let states = all(CHILDREN_AT_ONCE, begun).await?;
+        let checkpoint = slowest(held, &Vec::from_iter(states.into_iter().map(|it| it.checkpoint)));
+        shared.estimate.borrow_mut().add(group, info.slots.last, stored_bytes, &checkpoint);
+        let (feed, frozen) =
+            (Feed::new(run, shared.routing, children, checkpoint), SplitState::default());
+        Ok(Parent { shared, group, feed, hold_moved: Instant::now(), frozen })
+    }
+
+    fn has_rows_left(&self) -> bool {
+        self.feed.checkpoint.next_row.is_some()
+    }
+
+    /// Replays the log up to the present, and copies rows for a while if any are left.
+    pub(super) async fn turn(&mut self) -> Result<Round, Setback> {
+        let (cluster, group) = (self.shared.cluster, self.group);
+        let round = if self.has_rows_left() {
+            self.copy_from_snapshot().await?
+        } else {
+            let now = step(cluster, group, SplitStep::Inspect, LEADER_TIMEOUT).await?.at;
+            self.replay(now, LEADER_TIMEOUT).await?
+        };
+        // The hold must not pass the checkpoint of any child.
+        self.feed.checkpoint_all();
+        self.flush(LEADER_TIMEOUT).await?;
+        if self.hold_moved.elapsed() >= HOLD_INTERVAL {
+            let at = self.feed.checkpoint.log;
+            let (index, complete_ms) = (at.log_id.index, at.time_ms);
+            let hold = Hold { archive: Hold::SPLIT, index, complete_ms, ..Hold::default() };
+            log::move_holds(cluster, vec![(group, hold)]).await;
+            self.hold_moved = Instant::now();
+        }
+        Ok(round)
+    }
+
+    async fn copy_from_snapshot(&mut self) -> Result<Round, Setback> {
+        let (cluster, session, group) = (self.shared.cluster, self.shared.run, self.group);
+        let opened =
+            cluster.at_leader(group, &Call::Open { session, group }, LEADER_TIMEOUT).await?;
+        let (Answer::At(at), node) = opened else { return Err(unexpected().into()) };
+        let renew = async {
+            loop {
+                tokio::time::sleep(RENEW_INTERVAL).await;
+                // The next read reports a lost snapshot.
+                let _ = cluster.call(&node, &Call::Renew { session }).await;
+            }
+        };
+        let round = tokio::select! {
+            round = self.copy_rows(&node, at) => round?,
+            never = renew => never,
+        };
+        // Otherwise the next snapshot replaces this one, or the node releases it by itself.
+        let _ = cluster.call(&node, &Call::Close { session, group }).await;
+        Ok(round)
+    }
+
+    async fn copy_rows(&mut self, node: &str, at: Position) -> Result<Round, Setback> {
+        let round = self.replay(at, LEADER_TIMEOUT).await?;
+        self.check_position(at)?;
+        let (shared, group, began) = (self.shared, self.group, Instant::now());
+        while let Some(from) = self.feed.checkpoint.next_row.clone()
+            && began.elapsed() < ROWS_TIME
+        {
+            let read = read_rows(shared, (node, group), from);
+            let ((rows, next), ()) = future::try_join(read, self.flush(LEADER_TIMEOUT)).await?;
+            if self.feed.checkpoint.bytes > 0 {
+                stop_at("copying").await;
+            }
+            self.feed.add_rows(rows, next).map_err(|error| self.cannot_copy(&error))?;
+            shared.estimate.borrow_mut().advance(group, &self.feed.checkpoint);
+        }
+        Ok(Round { copied_rows: true, ..round })
+    }
+
+    /// Reads the log up to a position and no further. The last batches may be left unsent.
+    async fn replay(&mut self, to: Position, timeout: Duration) -> Result<Round, Setback> {
+        let (shared, group, through) = (self.shared, self.group, to.log_id.index);
+        let (began, mut log_bytes) = (Instant::now(), 0);
+        while self.feed.checkpoint.log.log_id.index < through {
+            let from = self.feed.checkpoint.log;
+            let read = |large_bytes_max| {
+                let selection = Selection { all_ops: true, through, large_bytes_max };
+                log::read(shared.cluster, (Hold::SPLIT, group), from, selection, timeout)
+            };
+            let (tail, flushed) = future::join(read(0), self.flush(timeout)).await;
+            flushed?;
+            let (lock, tail) = match tail {
+                Err(Error::Incomplete(_)) => {
+                    (Some(shared.large_entry.lock().await), read(ENTRY_BYTES_MAX).await)
+                }
+                tail => (None, tail),
+            };
+            let tail = tail?.ok_or(Setback::Gap(group))?;
+            if tail.end.log_id == from.log_id {
+                self.check_position(to)?;
+            }
+            log_bytes += tail.bytes as u64;
+            let entries = tail.entries.into_iter().map(|(_, entry)| entry.ops);
+            self.feed.add_log(entries, tail.end).map_err(|error| self.cannot_copy(&error))?;
+            if lock.is_some() {
+                self.flush(timeout).await?;
+            }
+        }
+        Ok(Round { copied_rows: false, log_bytes, replay: began.elapsed() })
+    }
+
+    fn check_position(&self, expected: Position) -> Result<(), Error> {
+        let (group, read, expected) =
+            (self.group, self.feed.checkpoint.log.log_id, expected.log_id);
+        if read != expected {
+            return Err(Error::Unreachable(format!(
+                "group {group} is at entry {expected}, but its log was read up to entry {read}"
+            )));
+        }
+        Ok(())
+    }
+
+    fn cannot_copy(&self, error: &FeedError) -> Error {
+        Error::Refused(format!("group {} has {error}", self.group))
+    }
+
+    async fn flush(&mut self, timeout: Duration) -> Result<(), Setback> {
+        let cluster = self.shared.cluster;
+        let waiting = self.feed.children.iter_mut().filter(|it| !it.unsent.is_empty());
+        all(CHILDREN_AT_ONCE, waiting.map(|child| load(cluster, child, timeout))).await.map(drop)
+    }
+
+    pub(super) async fn freeze(&mut self, attempt: Epoch) -> Result<(), Setback> {
+        let freeze = Step::Split(SplitStep::Freeze { attempt });
+        let answer = self.shared.cluster.step(self.group, freeze, PAUSED_TIMEOUT).await;
+        self.frozen = state_in(answer.map_err(|error| match error {
+            Error::Unreachable(_) => {
+                error.within("", " (a large command or a restore may be running)")
+            }
+            error => error,
+        })?)?;
+        Ok(())
+    }
+
+    /// Copies the rest of the frozen parent, and seals its children.
+    pub(super) async fn seal(&mut self, attempt: Epoch) -> Result<(), Setback> {
+        let inheritance = self.frozen.inheritance.take().ok_or_else(unexpected)?;
+        self.replay(self.frozen.at, PAUSED_TIMEOUT).await?;
+        self.check_position(self.frozen.at)?;
+        let (cluster, run, inheritance) = (self.shared.cluster, self.feed.run, &inheritance);
+        let seals = self.feed.children.iter_mut().map(|child| async move {
+            load(cluster, child, PAUSED_TIMEOUT).await?;
+            let (batches, start, inheritance) = (child.batches, child.at, inheritance.clone());
+            let seal = SplitStep::Seal { run, batches, attempt, inheritance, start };
+            step(cluster, child.group, seal, PAUSED_TIMEOUT).await
+        });
+        all(CHILDREN_AT_ONCE, seals).await.map(drop)
+    }
+}

@@ -1,0 +1,60 @@
+//! Fuzz targets for the requests and the row of splits.
+
+use crate::messages::backup::{
+    Answer, Call, CopyCheckpoint, CopyRun, Hold, Inheritance, Lineage, Position, Seal, SplitGate,
+    SplitRecord, SplitState, SplitStep, Step,
+};
+use flotilla_base::fuzz::Target;
+use flotilla_model::entry::RowOp;
+use flotilla_topology::ids::{Epoch, GroupId};
+use flotilla_topology::stamp::Hlc;
+
+pub(super) fn targets() -> Vec<Target> {
+    let (group, parent, attempt, run) = (GroupId(3), GroupId(2), Epoch(5), 7);
+    let start = Position { time_ms: 9, ..Position::default() };
+    let checkpoint = CopyCheckpoint { log: start, next_row: Some("k".into()), bytes: 6 };
+    let ops = vec![RowOp::Delete { key: "k".into() }];
+    let steps = [
+        SplitStep::Inspect,
+        SplitStep::Follow { since: attempt },
+        SplitStep::Freeze { attempt },
+        SplitStep::Begin { parent, run },
+        SplitStep::Load { run, batch: 4, ops, checkpoint: checkpoint.clone() },
+        SplitStep::Seal { run, batches: 4, attempt, inheritance: "i".into(), start },
+    ];
+    let mut calls = vec![Call::SplitRows { session: run, group, from: "k".into() }];
+    calls.extend(steps.map(|step| Call::Step { group, step: Step::Split(step) }));
+    let inheritance = Inheritance {
+        parent,
+        clock: Hlc(8),
+        holds: vec![Hold { archive: Hold::SPLIT, ..Hold::default() }],
+        builds: vec![(1, "k".into())],
+        rows: vec![("k".into(), "v".into())],
+    };
+    let record = SplitRecord {
+        gate: SplitGate::Staged,
+        followed: Some(attempt),
+        copy: Some(CopyRun {
+            parent,
+            run,
+            batches: 4,
+            partial: Some(8),
+            checkpoint: Some(checkpoint),
+        }),
+        seal: Some(Seal { attempt, inheritance: inheritance.clone() }),
+        lineage: Some(Lineage { parent, start }),
+    };
+    let gate = SplitGate::Frozen(attempt);
+    let state = SplitState { gate, at: start, inheritance: Some("i".into()), ..record.state() };
+    vec![
+        Target::new("split-call", calls, Call::decode, Call::encode),
+        Target::new("split-answer", vec![Answer::Split(state)], Answer::decode, Answer::encode),
+        Target::new(
+            "split-inheritance",
+            vec![inheritance],
+            Inheritance::decode,
+            Inheritance::encode,
+        ),
+        Target::new("split-record", vec![record], SplitRecord::decode, SplitRecord::encode),
+    ]
+}

@@ -1,0 +1,209 @@
+//! The leader's part in a split: its gate, what it does for a map, and the steps of a parent.
+//!
+//! Invariants:
+//! * A staged or frozen group evaluates no client work and no maintenance, and issues no timestamp.
+//! * Only a map stages, opens or thaws a group, and an outdated map does none of these.
+//! * A step that is refused has written nothing.
+
+mod child;
+#[cfg(test)]
+mod tests;
+
+use super::{Leader, LeaderClock, Work};
+use crate::messages::backup::{
+    Answer, Hold, InPlaceRun, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep, Step,
+    inherited_rows,
+};
+use crate::messages::transaction::Ask;
+use bytes::Bytes;
+use flotilla_eval::copied;
+use flotilla_model::Parts;
+use flotilla_model::view::{Rows, View};
+use flotilla_topology::api::{SplitOrder, SplitRole};
+use flotilla_topology::ids::Epoch;
+use flotilla_topology::policy::FormatLevel;
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+
+const RETRY: Answer = Answer::Retry { leader: None };
+
+/// The group's role in the node's latest map. The replica sets it, and its leader reads it.
+pub(crate) type SharedOrder = Arc<Mutex<Option<SplitOrder>>>;
+
+/// What a leader knows of splits.
+#[derive(Default)]
+pub(crate) struct Splitting {
+    pub(crate) order: SharedOrder,
+    /// The row, including pending writes.
+    pub(super) record: SplitRecord,
+    has_logged_unsealed: bool,
+}
+
+impl Splitting {
+    /// Whether the group is staged or frozen.
+    #[inline]
+    pub(super) fn is_closed(&self) -> bool {
+        !matches!(self.record.gate, SplitGate::Open)
+    }
+
+    /// Whether the gate lets this work pass.
+    pub(super) fn admits(&self, work: &Work) -> bool {
+        let Work::Ask { ask: Ask::Backup(step), .. } = work else { return !self.is_closed() };
+        match **step {
+            Step::Split(_) => true,
+            Step::Hold(_) | Step::Release { .. } => self.record.gate != SplitGate::Staged,
+            _ => !self.is_closed(),
+        }
+    }
+
+    fn order(&self) -> Option<SplitOrder> {
+        *self.order.lock()
+    }
+
+    fn answer(&self) -> Answer {
+        Answer::Split(self.record.state())
+    }
+}
+
+fn is_copied(order: SplitOrder) -> bool {
+    matches!(order.role, SplitRole::Copying | SplitRole::Pausing(_))
+}
+
+impl Leader {
+    fn change_split(&mut self, rows: &dyn Rows, change: impl FnOnce(&mut SplitRecord)) {
+        let (record, row) = (&mut self.split.record, Bytes::from_static(&SplitRecord::ROW));
+        change(record);
+        let mut view = View::new(rows, &mut self.run.overlay);
+        match *record == SplitRecord::default() {
+            true => view.delete(row),
+            false => view.put(row, record.encode(), Parts::NONE),
+        }
+    }
+
+    /// Evaluates what the latest map asks of the group into the open entry.
+    pub(crate) fn follow_split(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let may_write = self.policy.level >= FormatLevel::FIVE && !self.run.is_stopped();
+        let Some(order) = self.split.order().filter(|_| may_write) else { return Ok(()) };
+        match (self.split.record.gate, order.role) {
+            (SplitGate::Open, SplitRole::Staged) if self.split.record.lineage.is_none() => {
+                self.close_gate(rows, SplitGate::Staged);
+            }
+            // A forced recovery has lost the freeze.
+            (SplitGate::Open, SplitRole::Retired) => {
+                self.close_gate(rows, SplitGate::Frozen(order.epoch));
+            }
+            (SplitGate::Frozen(attempt), _) if order.abandons(attempt) => {
+                tracing::info!(group = %self.context.group, "serving again after a split's pause");
+                self.change_split(rows, |record| record.gate = SplitGate::Open);
+            }
+            (SplitGate::Staged, role) if role == SplitRole::Serving || is_copied(order) => {
+                self.open_child(rows, clock)?;
+            }
+            _ => {}
+        }
+        if !is_copied(order) && self.split.record.followed.is_some_and(|it| order.epoch > it) {
+            self.hold(rows, Hold::SPLIT, None)?;
+            self.change_split(rows, |record| record.followed = None);
+        }
+        Ok(())
+    }
+
+    fn close_gate(&mut self, rows: &dyn Rows, gate: SplitGate) {
+        self.change_split(rows, |record| record.gate = gate);
+        self.end_waits();
+        self.run.overlay.waited = Default::default();
+        self.run.overlay.waited.set_routing(self.policy.options.routing);
+        self.maintenance = Default::default();
+    }
+
+    /// Evaluates a step. [`Answer::Done`] has the node repeat it for the rest of a batch.
+    pub(super) fn split_step(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        step: &SplitStep,
+    ) -> io::Result<Answer> {
+        if self.policy.level < FormatLevel::FIVE {
+            let reason = "a split needs format level 5: upgrade every member first";
+            return Ok(Answer::Refused(reason.to_owned()));
+        }
+        // The group has followed at least this map afterwards.
+        let order = self.split.order();
+        self.follow_split(rows, clock)?;
+        match (step, order) {
+            (SplitStep::Inspect, _) => Ok(self.split.answer()),
+            (_, None) => Ok(RETRY),
+            _ if self.run.synced(&self.context, rows)?.is_on() => {
+                Ok(Answer::Refused("it is synced".to_owned()))
+            }
+            (SplitStep::Follow { since }, Some(order)) => self.hold_for_copy(rows, order, *since),
+            (SplitStep::Freeze { attempt }, Some(order)) => {
+                self.freeze(rows, clock, order, *attempt)
+            }
+            (step, Some(order)) => self.child_step(rows, clock, order, step),
+        }
+    }
+
+    fn hold_for_copy(
+        &mut self,
+        rows: &dyn Rows,
+        order: SplitOrder,
+        since: Epoch,
+    ) -> io::Result<Answer> {
+        if !is_copied(order) {
+            return Ok(if order.epoch < since { RETRY } else { Answer::Gone });
+        }
+        let mut view = View::new(rows, &mut self.run.overlay);
+        let mut holds = Hold::read(&view)?;
+        if !holds.iter().any(Hold::is_of_split) {
+            holds.push(Hold { archive: Hold::SPLIT, ..Hold::default() });
+            view.put(Bytes::from_static(&Hold::ROW), Hold::encode_all(&holds), Parts::NONE);
+        }
+        self.change_split(rows, |record| record.followed = record.followed.max(Some(since)));
+        Ok(self.split.answer())
+    }
+
+    fn freeze(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        order: SplitOrder,
+        attempt: Epoch,
+    ) -> io::Result<Answer> {
+        match self.split.record.gate {
+            _ if order.abandons(attempt) || self.split.record.followed.is_none() => {
+                return Ok(Answer::Gone);
+            }
+            SplitGate::Frozen(known) if known <= attempt => {}
+            SplitGate::Frozen(_) | SplitGate::Staged => return Ok(Answer::Gone),
+            SplitGate::Open => {
+                let in_place = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;
+                if self.loading || in_place.progress.loading {
+                    let reason = "a restore into it has not finished: split it afterwards";
+                    return Ok(Answer::Refused(reason.to_owned()));
+                }
+                // The client of a large command gets its reply only from this group.
+                if self.large.has_plans()
+                    || self.resends.has_large_run(clock.now)
+                    || self.is_installing(rows)?
+                {
+                    return Ok(RETRY);
+                }
+                self.run.next_stamp(clock.wall_ms);
+            }
+        }
+        self.close_gate(rows, SplitGate::Frozen(attempt));
+        let inheritance = Some(self.inheritance(rows, clock)?.encode());
+        Ok(Answer::Split(SplitState { inheritance, ..self.split.record.state() }))
+    }
+
+    fn inheritance(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<Inheritance> {
+        let at = self.next_context(rows, clock, false)?;
+        let builds = copied::unfinished_builds(&self.txn(rows, at))?;
+        let (parent, clock) = (self.context.group, self.run.clock_at(0));
+        let view = View::new(rows, &mut self.run.overlay);
+        let (holds, rows) = (Hold::of_followers(&view)?, inherited_rows(&view)?);
+        Ok(Inheritance { parent, clock, holds, builds, rows })
+    }
+}

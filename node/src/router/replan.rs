@@ -1,0 +1,135 @@
+//! Carries requests through the split of a namespace.
+//!
+//! No request is held back in advance. A frozen parent answers "not applied", so its requests are
+//! retried as during an election. Once this node's map shows the swap, they are planned again for
+//! the children. That also works on a node that never saw the pause.
+//!
+//! Invariants:
+//! * Only a request that was definitely not applied is planned again, at most once per split.
+//! * Each child lies within one parent, so the rest of one parent's commands keeps its order
+//!   without waiting for the other parents.
+
+use crate::router::exec::try_again;
+use crate::router::split::Plan;
+use crate::router::transact::no_map;
+use crate::router::{Router, RoutingTable};
+use crate::server::{BatchLimits, ClientPort, SessionView};
+use flotilla_group::messages::backup::SplitGate;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{ClusterMap, NamespaceInfo, SplitRole};
+use flotilla_topology::ids::{GroupId, NamespaceId};
+use futures::future::BoxFuture;
+use std::sync::Arc;
+
+/// Whether a namespace has more partitions in a `newer` map.
+pub(super) fn was_split(before: &NamespaceInfo, newer: &ClusterMap) -> bool {
+    newer.namespace(before.id).is_some_and(|now| now.spec.partitions > before.spec.partitions)
+}
+
+/// Whether other groups have replaced one that served this namespace. The map need not list the
+/// old group any more.
+pub(super) fn is_replaced(map: &ClusterMap, namespace: NamespaceId, group: GroupId) -> bool {
+    map.namespace(namespace).is_some() && map.groups_of(namespace).all(|info| info.id != group)
+}
+
+/// The reply to a request for a retired group, unless the request is planned again.
+pub(super) fn retired() -> Reply {
+    Reply::error("TRYAGAIN not applied: the namespace has just been split into more partitions")
+}
+
+impl RoutingTable {
+    fn map_after(&self, planned: &ClusterMap) -> Option<Arc<ClusterMap>> {
+        self.map().filter(|map| !std::ptr::eq(Arc::as_ptr(map), planned))
+    }
+
+    /// Whether a split has retired a group that serves in the `planned` map.
+    pub(super) fn is_retired(&self, planned: &ClusterMap, group: GroupId) -> bool {
+        let Some(map) = self.map_after(planned) else { return false };
+        planned.group(group).is_some_and(|info| is_replaced(&map, info.namespace, group))
+    }
+
+    /// The map on which to plan a request again, if it was not applied and a split has outdated the
+    /// `planned` map. The reply must not be a script's, which can return any error after a write.
+    pub(super) fn map_to_replan(
+        &self,
+        planned: &ClusterMap,
+        reply: &Reply,
+    ) -> Option<Arc<ClusterMap>> {
+        if !reply.is_try_again() {
+            return None;
+        }
+        let map = self.map_after(planned)?;
+        let is_outdated = planned.served_namespaces().any(|info| was_split(info, &map));
+        is_outdated.then_some(map)
+    }
+
+    /// Whether the map or the local replica shows that a split has paused this group.
+    fn is_paused(&self, map: &ClusterMap, namespace: NamespaceId, group: GroupId) -> bool {
+        matches!(map.split_order(namespace).role, SplitRole::Pausing(_))
+            || self.group(group).is_some_and(|it| matches!(it.split_gate(), SplitGate::Frozen(_)))
+    }
+
+    /// Whether a client is redirected to another node that leads its group. During a pause its
+    /// request is forwarded instead: a node that has already seen the swap could send it back.
+    #[inline]
+    pub(super) fn redirects(&self, map: &ClusterMap, session: SessionView, group: GroupId) -> bool {
+        session.door == ClientPort::Cluster && !self.is_paused(map, session.namespace, group)
+    }
+
+    /// The reply to a request that a group did not accept in time. Counts it as failed.
+    pub(super) fn timed_out(&self, group: GroupId) -> Reply {
+        crate::server::failures::count();
+        let is_paused = self.map().is_some_and(|map| {
+            map.group(group).is_some_and(|info| self.is_paused(&map, info.namespace, group))
+        });
+        match is_paused {
+            true => Reply::error(
+                "TRYAGAIN not applied: a split has paused this namespace, and only PD can end the \
+                 pause: check that PD is up and that this node reaches it (see flotilla status)",
+            ),
+            false => try_again(),
+        }
+    }
+}
+
+impl Router {
+    /// Executes the commands that a retired group has left, with one reply for each.
+    #[cold]
+    pub(super) fn replan<'a>(
+        self: &'a Arc<Self>,
+        session: SessionView,
+        commands: &'a [Command],
+        limits: &'a BatchLimits,
+    ) -> BoxFuture<'a, Vec<Reply>> {
+        Box::pin(async move {
+            let Some(map) = self.routes.map() else { return vec![no_map(); commands.len()] };
+            let mut plan = Plan::new(commands.len());
+            for (index, command) in commands.iter().enumerate() {
+                if let Err(reply) = plan.add(&map, session, index, command.clone()) {
+                    plan.answer(index, reply);
+                }
+            }
+            self.run_stages(session, &map, &mut plan, limits).await;
+            plan.replies()
+        })
+    }
+
+    /// Repeats a whole request that was not applied because of a split. Each attempt must read the
+    /// newest map.
+    pub(super) async fn replanning<T, F: Future<Output = Result<T, Reply>>>(
+        &self,
+        attempt: impl Fn() -> F,
+    ) -> Result<T, Reply> {
+        loop {
+            let planned = self.routes.map().ok_or_else(no_map)?;
+            match attempt().await {
+                Err(reply) if self.routes.map_to_replan(&planned, &reply).is_some() => {}
+                result => return result,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

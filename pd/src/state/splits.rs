@@ -1,0 +1,294 @@
+//! The state machine of a namespace's split: the command's requests, the pause and the swap.
+//!
+//! Invariants:
+//! * An attempt is the epoch of the first map that shows its pause, and every later map shows that
+//!   pause until it ends. `SplitOrder::abandons` relies on both.
+//! * Only the PD leader that began a pause swaps on request. One that *inherits* a pause may run on
+//!   an old store, so it keeps the pause until the nodes have shown whether there was a swap.
+//! * The swap uses up a group id, so a node that has seen it rejects a map from before it.
+//! * A step that changes a split changes nothing else, so that it fits one transaction.
+//!
+//! Submodules: the checks before a split (`start`), PD's own decisions (`advance`), and notices and
+//! problems (`status`).
+
+mod advance;
+mod start;
+mod status;
+
+use super::durable::GroupRecord;
+use super::{Done, Refusal, State, refuse};
+use flotilla_topology::api::{
+    NamespaceInfo, OperationKind, OperationState, SchedulePlan, SplitProgress, SplitRequest,
+};
+use flotilla_topology::ids::{Epoch, NamespaceId};
+use flotilla_topology::policy::{FormatLevel, Split, SplitPhase};
+
+/// What this PD leader has seen of a split. It is not stored.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct SplitActivity {
+    /// When this leader created the children.
+    started_ms: Option<u64>,
+    /// When the command last sent a request, or the groups were swapped.
+    active_ms: u64,
+    progress: Option<SplitProgress>,
+    /// When this leader began the latest pause, by its own clock and by the wall clock.
+    paused_ms: Option<(u64, u64)>,
+}
+
+fn plan(changed: bool, lines: Vec<String>) -> Done {
+    Done::Scheduled(SchedulePlan { changed, operation: None, lines })
+}
+
+impl State {
+    /// All splits, each with its staging namespace.
+    pub(super) fn splits(&self) -> impl Iterator<Item = (NamespaceId, Split)> {
+        self.durable.splits()
+    }
+
+    pub(super) fn has_splits(&self) -> bool {
+        self.splits().next().is_some()
+    }
+
+    pub(super) fn split_of(&self, target: NamespaceId) -> Option<(NamespaceId, Split)> {
+        self.splits().find(|(_, split)| split.target == target)
+    }
+
+    /// The groups of a namespace that exists, by slot.
+    pub(super) fn groups_in(&self, id: NamespaceId) -> impl Iterator<Item = &GroupRecord> {
+        self.groups_of_record(&self.durable.namespaces[&id])
+    }
+
+    fn info_of(&self, id: NamespaceId) -> &NamespaceInfo {
+        &self.durable.namespaces[&id].info
+    }
+
+    fn split_activity(&self, staging: NamespaceId) -> SplitActivity {
+        let unseen = SplitActivity { active_ms: self.live.began_ms, ..SplitActivity::default() };
+        self.live.splits.get(&staging).copied().unwrap_or(unseen)
+    }
+
+    fn note_split_activity(&mut self, staging: NamespaceId) -> &mut SplitActivity {
+        let activity = self.live.splits.entry(staging).or_default();
+        activity.active_ms = self.live.now_ms;
+        activity
+    }
+
+    fn has_inherited_pause(&self, staging: NamespaceId, split: Split) -> bool {
+        split.phase == SplitPhase::Pausing && self.split_activity(staging).paused_ms.is_none()
+    }
+
+    /// Whether the first figures of a live node are still to come.
+    fn awaits_any_load(&self) -> bool {
+        self.live.shown.nodes.iter().any(|node| !self.live.loads.contains_key(node))
+    }
+
+    /// Handles a request about the split of the namespace `name`.
+    pub(super) fn split_request(
+        &mut self,
+        name: &str,
+        request: SplitRequest,
+        dry_run: bool,
+    ) -> Result<Done, Refusal> {
+        if dry_run {
+            return Ok(match self.clone().split_request(name, request, false)? {
+                Done::Scheduled(tried) => plan(tried.changed, tried.lines),
+                other => other,
+            });
+        }
+        if let Some(reason) = self.behind() {
+            return Ok(Done::Behind(reason));
+        }
+        if self.durable.level() < FormatLevel::FIVE {
+            refuse!(
+                "a split needs format level 5: upgrade every member of this cluster first (see \
+                 `flotilla status`)"
+            );
+        }
+        if self.listens() {
+            return Ok(Done::NotYet);
+        }
+        let target = self.find_namespace(name)?;
+        match request {
+            SplitRequest::Start { partitions, force } => {
+                self.start_split(&target, partitions, force)
+            }
+            SplitRequest::Cancel => self.cancel_split(&target),
+            SplitRequest::Report { staging, .. }
+            | SplitRequest::Pause { staging, .. }
+            | SplitRequest::Resume { staging, .. }
+            | SplitRequest::Swap { staging, .. } => match self.split_of(target.id) {
+                Some((id, split)) if id == staging && split.phase != SplitPhase::Swapped => {
+                    self.continue_split(staging, split, request)
+                }
+                _ => Ok(Done::Map),
+            },
+        }
+    }
+
+    fn continue_split(
+        &mut self,
+        staging: NamespaceId,
+        mut split: Split,
+        request: SplitRequest,
+    ) -> Result<Done, Refusal> {
+        let activity = self.note_split_activity(staging);
+        if let SplitRequest::Report { progress, .. } = request {
+            activity.progress = Some(progress);
+            return Ok(Done::Map);
+        }
+        if self.has_inherited_pause(staging, split) || self.is_spoiled(staging) {
+            return Ok(Done::NotYet);
+        }
+        let running = (split.phase == SplitPhase::Pausing).then_some(split.attempt);
+        match request {
+            SplitRequest::Pause { force, .. } if running.is_none() => {
+                if self.awaits_any_load() {
+                    return Ok(Done::NotYet);
+                }
+                self.check_use_allows_split(split.target, force)?;
+                // `publish` gives the changed map the next epoch.
+                split.attempt = Epoch(self.durable.counters.epoch.0 + 1);
+                self.store_split(staging, split, SplitPhase::Pausing);
+                let now = (self.live.now_ms, self.live.wall_ms);
+                self.note_split_activity(staging).paused_ms = Some(now);
+            }
+            SplitRequest::Resume { attempt, .. } if running == Some(attempt) => {
+                self.store_split(staging, split, SplitPhase::Copying);
+            }
+            SplitRequest::Swap { attempt, .. } if running == Some(attempt) => {
+                self.swap_groups(staging, split);
+            }
+            _ => {}
+        }
+        Ok(Done::Map)
+    }
+
+    fn cancel_split(&mut self, target: &NamespaceInfo) -> Result<Done, Refusal> {
+        let (name, partitions) = (&target.spec.name, target.spec.partitions);
+        let Some((staging, split)) = self.split_of(target.id) else {
+            let line = format!("namespace `{name}` is not being split: nothing changes");
+            return Ok(plan(false, vec![line]));
+        };
+        if split.phase == SplitPhase::Swapped {
+            refuse!(
+                "the split of namespace `{name}` cannot be cancelled any more: its {partitions} \
+                 new groups have replaced the old ones"
+            );
+        }
+        if self.has_inherited_pause(staging, split) {
+            return self
+                .inherited_pause_problem(name)
+                .map_or(Ok(Done::NotYet), |it| Err(Refusal(it)));
+        }
+        self.drop_staging(staging, split);
+        let line = format!(
+            "the split of namespace `{name}` is cancelled: its new groups are deleted, and it \
+             keeps its data in the old ones"
+        );
+        Ok(plan(true, vec![line]))
+    }
+
+    /// Drops the children before the swap, or the parents after it.
+    pub(super) fn drop_staging(&mut self, staging: NamespaceId, split: Split) {
+        self.end_split_operation(split, OperationState::Cancelled, "");
+        self.remove_namespace(staging);
+    }
+
+    /// The operation shows a command whether PD or an operator has dropped its children.
+    fn split_operation(&self, target: NamespaceId) -> OperationKind {
+        OperationKind::Split { namespace: self.info_of(target).spec.name.clone() }
+    }
+
+    fn end_split_operation(&mut self, split: Split, state: OperationState, detail: &str) {
+        let Some(id) = self.schedule().running(&self.split_operation(split.target)) else { return };
+        if state == OperationState::Done {
+            self.schedule_mut().count_step(id);
+        }
+        self.schedule_mut().finish(id, state, detail);
+    }
+
+    fn store_split(&mut self, staging: NamespaceId, mut split: Split, phase: SplitPhase) {
+        split.phase = phase;
+        let record = self.durable_mut().namespaces.get_mut(&staging);
+        record.expect("a split is read from this record").info.options.split = Some(split);
+    }
+
+    fn swap_groups(&mut self, staging: NamespaceId, split: Split) {
+        let before = self.durable.clone();
+        let durable = self.durable_mut();
+        for (from, to) in [(staging, split.target), (split.target, staging)] {
+            let source = &before.namespaces[&from];
+            let record = durable.namespaces.get_mut(&to).expect("a split has both namespaces");
+            record.first_group = source.first_group;
+            record.info.spec.partitions = source.info.spec.partitions;
+            record.info.options.colocated = false;
+            let groups = durable.groups.range_mut(source.first_group..);
+            for (_, group) in groups.take(source.info.spec.partitions as usize) {
+                group.namespace = to;
+            }
+        }
+        durable.counters.group += 1;
+        self.end_split_operation(split, OperationState::Done, "");
+        self.store_split(staging, split, SplitPhase::Swapped);
+        self.note_split_activity(staging);
+    }
+
+    /// Refuses a change that the children of a running split would not share.
+    pub(super) fn check_not_splitting(&self, info: &NamespaceInfo) -> Result<(), Refusal> {
+        match self.split_of(info.id) {
+            Some((staging, split)) if split.phase != SplitPhase::Swapped => refuse!(
+                "namespace `{}` is being split: first {}",
+                info.spec.name,
+                self.finish_or_cancel(staging, split)
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses while a namespace has a split in any phase.
+    pub(super) fn check_has_no_split(&self, info: &NamespaceInfo) -> Result<(), Refusal> {
+        self.check_not_splitting(info)?;
+        if self.split_of(info.id).is_some() {
+            refuse!(
+                "namespace `{}` still has the old groups of its last split: try again once \
+                 `flotilla status` no longer mentions them",
+                info.spec.name
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses the direct use of a staging namespace.
+    pub(super) fn check_not_staging(&self, info: &NamespaceInfo) -> Result<(), Refusal> {
+        let Some(split) = info.options.split else { return Ok(()) };
+        let remedy = match split.phase {
+            SplitPhase::Swapped => "PD deletes it once it is no longer needed".to_owned(),
+            _ => self.finish_or_cancel(info.id, split),
+        };
+        refuse!(
+            "namespace `{}` only holds groups for the split of `{}`: {remedy}",
+            info.spec.name,
+            self.info_of(split.target).spec.name
+        );
+    }
+
+    /// Refuses to drop a staging namespace, unless it has old groups whose children all serve.
+    pub(super) fn check_split_allows_drop(&self, id: NamespaceId) -> Result<(), Refusal> {
+        let info = self.info_of(id);
+        match info.options.split {
+            Some(split) if split.phase == SplitPhase::Swapped && self.children_serve(split) => {
+                Ok(())
+            }
+            _ => self.check_not_staging(info),
+        }
+    }
+
+    fn finish_or_cancel(&self, staging: NamespaceId, split: Split) -> String {
+        format!(
+            "finish the split with `flotilla namespace split {0} --partitions {1}`, or cancel it \
+             with `flotilla namespace split {0} --cancel`",
+            self.info_of(split.target).spec.name,
+            self.info_of(staging).spec.partitions
+        )
+    }
+}

@@ -1,0 +1,173 @@
+//! Checks that a namespace can be split, and creates its staging namespace.
+
+use super::plan;
+use crate::state::namespaces::{REGION_BY_REGION, check_spec};
+use crate::state::{Done, Refusal, State, refuse};
+use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, SchedulePlan};
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::{Split, SplitPhase};
+use flotilla_topology::units::format_size;
+use std::collections::BTreeMap;
+
+/// The most bytes of group records that a swap rewrites. A request to etcd may have 1.5 MiB.
+const SWAP_BYTES_MAX: usize = 1_200 << 10;
+
+impl State {
+    pub(super) fn start_split(
+        &mut self,
+        target: &NamespaceInfo,
+        partitions: u32,
+        force: bool,
+    ) -> Result<Done, Refusal> {
+        let name = &target.spec.name;
+        if let Some((staging, split)) = self.split_of(target.id)
+            && split.phase != SplitPhase::Swapped
+            && self.info_of(staging).spec.partitions == partitions
+        {
+            self.note_split_activity(staging);
+            let line =
+                format!("the split of namespace `{name}` into {partitions} partitions continues");
+            return Ok(self.plan_with_operation(target.id, false, vec![line]));
+        }
+        self.check_not_splitting(target)?;
+        if partitions == target.spec.partitions {
+            let line =
+                format!("namespace `{name}` already has {partitions} partitions: nothing changes");
+            return Ok(plan(false, vec![line]));
+        }
+        check_growth(&target.spec, partitions)?;
+        self.check_has_no_split(target)?;
+        self.check_group_limits(partitions)?;
+        self.check_no_foreign_replicas()?;
+        if self.awaits_any_load() || self.groups_in(target.id).any(|it| self.awaits_size(it)) {
+            return Ok(Done::NotYet);
+        }
+        self.check_use_allows_split(target.id, force)?;
+        let staging = self
+            .create_staging(target, partitions)
+            .map_err(|why| Refusal(format!("namespace `{name}` cannot be split: {why}")))?;
+        let activity = self.note_split_activity(staging);
+        activity.started_ms = Some(activity.active_ms);
+        let lines = self.what_split_means(target, staging);
+        Ok(self.plan_with_operation(target.id, true, lines))
+    }
+
+    /// Begins the split's operation, unless it is running. A recovered store has none.
+    fn plan_with_operation(
+        &mut self,
+        target: NamespaceId,
+        changed: bool,
+        lines: Vec<String>,
+    ) -> Done {
+        let kind = self.split_operation(target);
+        let id = self.schedule_mut().begin(&kind);
+        self.schedule_mut().operation_mut(id).expect("it has begun").total = 1;
+        Done::Scheduled(SchedulePlan { changed, operation: Some(id), lines })
+    }
+
+    /// The checks that are repeated before each pause.
+    pub(super) fn check_use_allows_split(
+        &self,
+        target: NamespaceId,
+        force: bool,
+    ) -> Result<(), Refusal> {
+        let reports = self.live.shown.nodes.iter().filter_map(|node| self.report_of(node));
+        let mut restoring = reports.flat_map(|report| &report.restoring);
+        if restoring.any(|id| self.durable.groups.get(id).is_some_and(|it| it.namespace == target))
+        {
+            refuse!(
+                "namespace `{}` cannot be split while a restore into it has not finished: see \
+                 `flotilla status`",
+                self.info_of(target).spec.name
+            );
+        }
+        match self.mixed_slots_refusal(target) {
+            Some(reason) if !force => Err(Refusal(reason)),
+            _ => Ok(()),
+        }
+    }
+
+    fn create_staging(
+        &mut self,
+        target: &NamespaceInfo,
+        partitions: u32,
+    ) -> Result<NamespaceId, String> {
+        if let Some(group) = self.groups_in(target.id).find(|it| self.may_lose_rows(it)) {
+            return Err(format!("group {} must recover first: see `flotilla status`", group.id));
+        }
+        let placed = self.place_children(target, partitions)?;
+        // The id keeps the command for one split's old groups from dropping those of a later one.
+        let name = (self.durable.counters.namespace..u32::MAX)
+            .map(|number| format!("{:.40}.split-{number}", target.spec.name))
+            .find(|name| self.map.namespace_named(name).is_none())
+            .ok_or("no namespace id is left")?;
+        let rules = &mut self.schedule_mut().rules.namespaces;
+        if let Some(placement) = rules.get(&target.spec.name).cloned() {
+            rules.insert(name.clone(), placement);
+        }
+        // The size limit stays with the target, and counts only the groups that serve.
+        let mut options = target.options.of_level_two();
+        (options.colocated, options.split) = (false, Some(Split::new(target.id)));
+        let spec = NamespaceSpec { name, partitions, ..target.spec.clone() };
+        let staging = self.write_namespace(spec, options, placed).id;
+        let swapped = Vec::from_iter(self.groups_in(target.id).chain(self.groups_in(staging)));
+        if crate::state::durable::encode(&swapped).len() > SWAP_BYTES_MAX {
+            return Err(format!(
+                "its {} old and new groups do not fit one transaction of PD's store: use fewer \
+                 partitions",
+                swapped.len()
+            ));
+        }
+        Ok(staging)
+    }
+
+    fn what_split_means(&self, target: &NamespaceInfo, staging: NamespaceId) -> Vec<String> {
+        let mut lines = vec![format!(
+            "namespace `{}` goes from {} to {} partitions: it serves while its data is copied, \
+             and then holds commands for about a second",
+            target.spec.name,
+            target.spec.partitions,
+            self.info_of(staging).spec.partitions
+        )];
+        let mut added: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
+        for child in self.groups_in(staging) {
+            for replica in &child.replicas {
+                let (count, bytes) = added.entry(replica.node.as_str()).or_default();
+                *count += 1;
+                *bytes += self.final_child_bytes(child).unwrap_or(0);
+            }
+        }
+        lines.extend(added.into_iter().map(|(node, (count, bytes))| {
+            format!("node `{node}` gets {count} replicas, with about {}", format_size(bytes))
+        }));
+        if target.spec.partitions == 1 {
+            lines.push("afterwards, keys that are used together must be in one slot".to_owned());
+        }
+        lines.extend(self.mixed_slots_lines(target));
+        lines.push(
+            "the old groups are deleted once the new ones serve; that cannot be undone".to_owned(),
+        );
+        lines
+    }
+}
+
+fn check_growth(spec: &NamespaceSpec, partitions: u32) -> Result<(), Refusal> {
+    let (name, current) = (&spec.name, spec.partitions);
+    if spec.synced {
+        refuse!("namespace `{name}` is synced, so it cannot be split: {REGION_BY_REGION}");
+    }
+    check_spec(&NamespaceSpec { partitions, ..spec.clone() })?;
+    if partitions < current {
+        refuse!(
+            "namespace `{name}` has {current} partitions, and the count can only grow: use a \
+             larger multiple of {current}"
+        );
+    }
+    if !partitions.is_multiple_of(current) {
+        refuse!(
+            "namespace `{name}` has {current} partitions, which cannot be split evenly into \
+             {partitions}: use a multiple of {current}"
+        );
+    }
+    Ok(())
+}
