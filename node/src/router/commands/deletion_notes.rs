@@ -2,6 +2,7 @@
 //! from which archives list the time to restore.
 
 use crate::router::Router;
+use crate::router::replan::was_split;
 use crate::server::{ClientPort, SessionView};
 use flotilla_eval::{BulkClean, CleanCursor};
 use flotilla_group::messages::backup::DeletionNote;
@@ -50,7 +51,7 @@ impl Router {
         client: String,
     ) {
         let (Some(map), Some(text)) = (self.routes.map(), describe(&command)) else { return };
-        let scope = scope(&map, session.namespace, &command);
+        let mut scope = scope(&map, session.namespace, &command);
         if scope.is_empty() {
             return;
         }
@@ -64,10 +65,25 @@ impl Router {
         }
         let note = DeletionNote { id: rand::random(), before_ms: 0, command: text, client };
         let session = SessionView { door: ClientPort::Plain, ..session };
+        self.send_note(session, &map, &scope, &note).await;
+        // A frozen parent has refused the note, and the command will run in its children.
+        if let Some(newer) = self.routes.map() {
+            scope.retain(|id| map.namespace(*id).is_some_and(|info| was_split(info, &newer)));
+            self.send_note(session, &newer, &scope, &note).await;
+        }
+    }
+
+    async fn send_note(
+        &self,
+        session: SessionView,
+        map: &ClusterMap,
+        scope: &[NamespaceId],
+        note: &DeletionNote,
+    ) {
         let mut asks = Vec::new();
         for group in map.groups.iter().filter(|group| scope.contains(&group.namespace)) {
             let ask = Ask::Deletion(Box::new(note.clone()));
-            asks.push(self.ask(session, &map, (group.id, group.slots.first), ask));
+            asks.push(self.ask(session, map, (group.id, group.slots.first), ask));
         }
         let all = stream::iter(asks).buffer_unordered(GROUPS_AT_ONCE).count();
         let _ = tokio::time::timeout(NOTES_TIMEOUT, all).await;

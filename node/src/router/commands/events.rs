@@ -89,7 +89,7 @@ impl Router {
         match replies.into_iter().filter(Reply::is_error).min_by_key(Reply::is_try_again) {
             None => Ok(flags),
             // The caller sets the flags again, in the groups that have replaced these.
-            Some(failure) if self.routes.map_to_replan(&map, &failure).is_some() => Err(failure),
+            Some(failure) if self.routes.map_to_replan(map, &failure).is_some() => Err(failure),
             Some(_) => Err(unknown_outcome(
                 "UNKNOWN outcome: a group did not confirm notify-keyspace-events, and others may \
                  have the new value; repeat the command",

@@ -113,8 +113,13 @@ impl Router {
             Id::Fcall => {
                 let list = Command::parse(vec!["FUNCTION".into(), "LIST".into()]).ok()?;
                 let limits = BatchLimits::new(&[], usize::MAX, None, self.deadline());
-                let map = self.routes.map()?;
-                is_read_only_function(&self.function(session, &map, &list, &limits).await, target)
+                loop {
+                    let map = self.routes.map()?;
+                    let libraries = self.function(session, &map, &list, &limits).await;
+                    if self.routes.map_to_replan(&map, &libraries).is_none() {
+                        break is_read_only_function(&libraries, target);
+                    }
+                }
             }
             _ => None,
         }
@@ -245,10 +250,18 @@ impl Router {
         if !writes || reply.is_try_again() {
             return reply;
         }
-        let copied = match others.is_empty() {
+        let mut copied = match others.is_empty() {
             true => Ok(()),
             false => self.copy_functions(session, map, (*first, others), command).await,
         };
+        // After a split, the first child has the libraries of the first parent.
+        let newer = copied.as_ref().err().and_then(|it| self.routes.map_to_replan(map, it));
+        if let Some(newer) = newer {
+            let groups = Vec::from_iter(newer.groups_of(session.namespace).map(|group| group.id));
+            if let Some((first, others)) = groups.split_first() {
+                copied = self.copy_functions(session, &newer, (*first, others), command).await;
+            }
+        }
         match copied {
             Err(Reply::Error(why)) if !reply.is_error() => {
                 tracing::warn!(why = ?String::from_utf8_lossy(&why), "functions were not copied");

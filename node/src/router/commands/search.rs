@@ -161,7 +161,18 @@ impl Groups<'_> {
         if self.ids.len() == 1 {
             return Ok(reply);
         }
-        match self.copy_catalog().await {
+        let (router, mut copied) = (self.router, self.copy_catalog().await);
+        // After a split, the first child has the catalog of the first parent.
+        let newer = copied.as_ref().err().and_then(|it| router.routes.map_to_replan(self.map, it));
+        if let Some(newer) = newer {
+            let ids = Vec::from_iter(newer.groups_of(self.session.namespace).map(|it| it.id));
+            if !ids.is_empty() {
+                let (session, deadline) = (self.session, self.deadline);
+                let children = Groups { router, session, map: &newer, ids, deadline };
+                copied = children.copy_catalog().await;
+            }
+        }
+        match copied {
             Err(_) if reply == Reply::Ok => Err(unknown_outcome(
                 "UNKNOWN outcome: the indexes were changed in some partitions only: repeat the \
                  command",
