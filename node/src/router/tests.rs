@@ -12,7 +12,7 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 
 /// A router whose only group is in an election.
-fn leaderless() -> Arc<Router> {
+pub(super) fn leaderless() -> Arc<Router> {
     let (node, datacenter) = ("n1".to_owned(), "east".to_owned());
     let handle = Handle::current();
     let routes = RoutingTable::new(
@@ -40,7 +40,7 @@ fn leaderless() -> Arc<Router> {
     Router::new(routes, &Config::standalone("unused".into(), 7000))
 }
 
-fn session() -> SessionView {
+pub(super) fn session() -> SessionView {
     SessionView {
         client: 1,
         namespace: NamespaceId(1),

@@ -282,7 +282,7 @@ fn place_transaction(
     transaction.commands().try_for_each(|one| check_keyless(map, session.namespace, one))?;
     let has_ended = |watch: &Watch| match map.group(watch.group) {
         Some(group) => map.split_order(group.namespace).role == SplitRole::Retired,
-        None => watch.group < map.next_group,
+        None => watch.group < map.next_group && map.namespace(session.namespace).is_some(),
     };
     match place(map, session, transaction.keys()) {
         Ok(at) if transaction.watches.iter().all(|watch| watch.group == at.0) => Ok(at),
