@@ -23,8 +23,8 @@ const FAILED_ROUNDS_MAX: u32 = 4;
 const PAUSES_MAX: u32 = 10;
 /// The time that clients get between two pauses.
 const BETWEEN_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-/// The time for nodes to learn of a pause, and to finish the commands that they have started.
-const DRAIN_TIME: Duration = Duration::from_millis(40);
+/// The time for nodes to learn of a pause, and so to stop redirecting cluster clients.
+const NOTICE_TIME: Duration = Duration::from_millis(40);
 /// How often the operator and PD get the progress.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -176,7 +176,7 @@ impl Copier<'_> {
 
 async fn freeze_and_seal(parents: &mut [Parent<'_>], attempt: Epoch) -> Result<(), Setback> {
     stop_at("paused").await;
-    tokio::time::sleep(DRAIN_TIME).await;
+    tokio::time::sleep(NOTICE_TIME).await;
     all(parents.len(), parents.iter_mut().map(|it| it.freeze(attempt))).await?;
     stop_at("frozen").await;
     all(TAILS_AT_ONCE, parents.iter_mut().map(|it| it.seal(attempt))).await?;
