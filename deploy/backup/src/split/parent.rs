@@ -155,8 +155,11 @@ impl<'a> Parent<'a> {
         let states = all(CHILDREN_AT_ONCE, begun).await?;
         let checkpoint = slowest(held, &Vec::from_iter(states.into_iter().map(|it| it.checkpoint)));
         shared.estimate.borrow_mut().add(group, info.slots.last, stored_bytes, &checkpoint);
-        let (feed, frozen) =
-            (Feed::new(run, shared.routing, children, checkpoint), SplitState::default());
+        let mut feed = Feed::new(run, shared.routing, children, checkpoint);
+        // A child keeps its earlier checkpoint while it has only a part of a batch. So an empty
+        // batch takes that back to this run's start, before any row goes back in time.
+        feed.checkpoint_all();
+        let frozen = SplitState::default();
         Ok(Parent { shared, group, feed, hold_moved: Instant::now(), frozen })
     }
 
