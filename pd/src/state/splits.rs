@@ -116,6 +116,7 @@ impl State {
             SplitRequest::Report { staging, .. }
             | SplitRequest::Pause { staging, .. }
             | SplitRequest::Resume { staging, .. }
+            | SplitRequest::Fail { staging, .. }
             | SplitRequest::Swap { staging, .. } => match self.split_of(target.id) {
                 Some((id, split)) if id == staging && split.phase != SplitPhase::Swapped => {
                     self.continue_split(staging, split, request)
@@ -154,6 +155,14 @@ impl State {
             }
             SplitRequest::Resume { attempt, .. } if running == Some(attempt) => {
                 self.store_split(staging, split, SplitPhase::Copying);
+            }
+            SplitRequest::Fail { parent, .. } => {
+                let why = format!(
+                    "group {parent} no longer has the log that the copy needs; the copy was \
+                     stopped for too long, or clients write faster than it"
+                );
+                self.end_split_operation(split, OperationState::Failed, &why);
+                self.remove_namespace(staging);
             }
             SplitRequest::Swap { attempt, .. } if running == Some(attempt) => {
                 self.swap_groups(staging, split);

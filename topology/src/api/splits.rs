@@ -22,6 +22,9 @@ pub enum SplitRequest {
     /// Swaps the groups, if this pause is still running. The caller has sealed every child.
     /// Answered with the map, which shows whether they were swapped.
     Swap { staging: NamespaceId, attempt: Epoch },
+    /// Fails this split unless it is swapped, because `parent` no longer has the log that its
+    /// children need. Answered with the map.
+    Fail { staging: NamespaceId, parent: GroupId },
     /// Drops the children. Refused after the swap. Answered with a plan.
     Cancel,
 }

@@ -162,26 +162,24 @@ impl<'a> Splitter<'a> {
             return Err(unfinished(error));
         }
         self.cluster.check_not_replaced().await?;
-        match (staging.stage().await.map_err(unfinished)?, setback) {
+        let stage = match setback {
+            Setback::Gap(parent) => {
+                await_pd(|| staging.ask(SplitRequest::Fail { staging: staging.id, parent })).await
+            }
+            _ => staging.stage().await,
+        };
+        match (stage.map_err(unfinished)?, setback) {
             (Stage::Swapped, _) => Ok(None),
             (Stage::Dropped, _) => {
                 self.fetch_map().await?;
                 let status = self.cluster.recent_status().ok_or_else(|| self.cancelled())?;
-                // Only PD's own decision is a reason to start again, and never an operator's.
+                // Only a failure is a reason to start again, and never an operator's decision.
                 let mut all = status.schedule().into_iter().flat_map(|it| &it.operations);
                 let own = all.find(|it| Some(it.id) == operation);
                 let failed = own.filter(|it| it.state == OperationState::Failed);
                 Ok(Some(failed.ok_or_else(|| self.cancelled())?.detail.clone()))
             }
-            (_, Setback::Gap(group)) => {
-                if !self.ask(SplitRequest::Cancel).await?.changed {
-                    return Err(self.cancelled());
-                }
-                Ok(Some(format!(
-                    "group {group} no longer has the log that the copy needs; the copy was stopped \
-                     for too long, or clients write faster than it"
-                )))
-            }
+            (_, Setback::Gap(_)) => Err(unexpected()),
             (_, Setback::Superseded) => Err(Error::Refused(format!(
                 "another command has taken over the split of `{}`: let it finish, or repeat this \
                  one if it has ended",

@@ -246,7 +246,12 @@ impl<'a> Parent<'a> {
                 }
                 tail => (None, tail),
             };
-            let tail = tail?.ok_or(Setback::Gap(group))?;
+            let Some(tail) = tail? else {
+                // If another run has moved the hold, the children refuse this batch.
+                self.feed.checkpoint_all();
+                self.flush(timeout).await?;
+                return Err(Setback::Gap(group));
+            };
             if tail.end.log_id == from.log_id {
                 self.check_position(to)?;
             }

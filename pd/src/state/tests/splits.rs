@@ -339,3 +339,12 @@ fn a_split_is_a_notice_until_its_command_falls_silent() {
         world.state.health().notices.iter().any(|it| it.ends_with("40% copied, about 9 s left"))
     );
 }
+
+#[test]
+fn a_gap_fails_only_the_split_that_has_met_it() {
+    let mut world = copying();
+    for (staging, remains) in [(NamespaceId(99), true), (STAGING, false), (STAGING, false)] {
+        send(&mut world, SplitRequest::Fail { staging, parent: PARENT });
+        assert_eq!(world.state.map().split_of(JOBS).is_some(), remains);
+    }
+}
