@@ -515,7 +515,9 @@ impl Leader {
         }
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         if txn.is_postponed() {
-            if let Some(plan) = txn.take_plan() {
+            if let Some(plan) = txn.take_plan()
+                && !self.split.awaits_freeze(clock.now)
+            {
                 self.large.begin(command, plan, clock.now);
             }
             return Ok(None);

@@ -253,9 +253,9 @@ pub(crate) struct Resends {
 }
 
 impl Resends {
-    /// Whether a node is waiting for the end of a large command.
-    pub(super) fn has_large_run(&self, now: Instant) -> bool {
-        self.runs.iter().any(|run| run.is_large && run.is_driven(now))
+    /// Whether a node is waiting for the end of a large command that has committed.
+    pub(super) fn owes_large_reply(&self, now: Instant) -> bool {
+        self.runs.iter().any(|run| run.is_large && run.reply.is_some() && run.is_driven(now))
     }
 
     pub(super) fn expire(&mut self, now: Instant) {

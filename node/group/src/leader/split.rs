@@ -25,8 +25,12 @@ use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const RETRY: Answer = Answer::Retry { leader: None };
+/// No large command begins for this long after others have kept a parent from freezing. The next
+/// attempt comes sooner, so overlapping ones cannot starve a split.
+const FREEZE_WAIT: Duration = Duration::from_secs(10);
 
 /// The group's role in the node's latest map. The replica sets it, and its leader reads it.
 pub(crate) type SharedOrder = Arc<Mutex<Option<SplitOrder>>>;
@@ -38,6 +42,7 @@ pub(crate) struct Splitting {
     /// The row, including pending writes.
     pub(super) record: SplitRecord,
     has_logged_unsealed: bool,
+    freeze_refused: Option<Instant>,
 }
 
 impl Splitting {
@@ -45,6 +50,12 @@ impl Splitting {
     #[inline]
     pub(super) fn is_closed(&self) -> bool {
         !matches!(self.record.gate, SplitGate::Open)
+    }
+
+    /// Whether new large commands must wait.
+    pub(super) fn awaits_freeze(&self, now: Instant) -> bool {
+        self.record.followed.is_some()
+            && self.freeze_refused.is_some_and(|then| now < then + FREEZE_WAIT)
     }
 
     /// Whether the gate lets this work pass.
@@ -185,11 +196,13 @@ impl Leader {
                 }
                 // The client of a large command gets its reply only from this group.
                 if self.large.has_plans()
-                    || self.resends.has_large_run(clock.now)
+                    || self.resends.owes_large_reply(clock.now)
                     || self.is_installing(rows)?
                 {
+                    self.split.freeze_refused = Some(clock.now);
                     return Ok(RETRY);
                 }
+                self.split.freeze_refused = None;
                 self.run.next_stamp(clock.wall_ms);
             }
         }

@@ -313,13 +313,14 @@ fn a_frozen_parent_stands_still_until_a_map_abandons_its_attempt() {
 }
 
 #[test]
-fn a_freeze_waits_for_a_large_command() {
+fn a_freeze_waits_for_a_large_command_and_further_ones_wait_for_it() {
     let solo = &mut Rig::new(Solo::new(false)).parent;
     solo.line("SADD {a}s 1 2 3 4 5 6 7 8 9");
     assert_eq!(solo.attempt("COPY {a}s {a}t"), None);
     assert_eq!(step(solo, FREEZE), RETRY);
     solo.insist(crate::testing::words("COPY {a}s {a}t"));
     solo.finish_steps();
+    assert_eq!(solo.attempt("COPY {a}s {a}u"), None);
     assert_eq!(state(solo, FREEZE).gate, SplitGate::Frozen(ATTEMPT));
 }
 
