@@ -5,7 +5,19 @@ use crate::archive::catalog::{Chain, ChainState};
 use crate::lineage;
 use crate::log::GROUP_TIMEOUT;
 use flotilla_base::clock::wall_ms;
-use flotilla_topology::api::ClusterMap;
+use flotilla_topology::api::{ClusterMap, SplitRole};
+use flotilla_topology::ids::GroupId;
+
+/// The parent of a chain's group, if the map is from before a swap that the archive has followed.
+/// An answer of PD may arrive after a newer one, and must not end the chain.
+pub(super) fn parent_before_swap(map: &ClusterMap, chain: &Chain) -> Option<GroupId> {
+    let child = map.group(chain.group)?;
+    if map.split_order(child.namespace).role != SplitRole::Staged {
+        return None;
+    }
+    let target = map.owner_of(child).filter(|it| it.spec.name == chain.namespace)?;
+    map.groups_of(target.id).find(|it| it.slots.intersects(&child.slots)).map(|it| it.id)
+}
 
 impl Writer<'_> {
     /// Moves from a parent whose whole log is stored to its children. Returns whether its chain
