@@ -49,7 +49,7 @@ pub struct SplitReport {
     pub swapped: BTreeSet<NamespaceId>,
     /// Its replicas that have opened as children, however long ago.
     pub opened: BTreeSet<GroupId>,
-    /// Its staged children that have lost rows in a repair.
+    /// Its parents and children that have lost rows in a repair during the copy.
     pub repaired: BTreeSet<GroupId>,
     /// The swapped children that it leads, and that serve without the data of their parent.
     pub emptied: BTreeSet<GroupId>,

@@ -42,6 +42,10 @@ impl Leader {
         clock: LeaderClock,
         written: Hlc,
     ) -> io::Result<()> {
+        // During a split the note stays, and makes PD drop the copy.
+        if self.split.record.is_copying() {
+            return Ok(());
+        }
         let note = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
         let (Some(note), context) = (note, self.context.clone()) else { return Ok(()) };
         tracing::debug!(group = %context.group, "leading with a replica that may have lost rows");

@@ -15,6 +15,7 @@ use crate::messages::backup::{
     inherited_rows,
 };
 use crate::messages::transaction::Ask;
+use crate::sync::incomplete::LossNote;
 use bytes::Bytes;
 use flotilla_eval::copied;
 use flotilla_model::Parts;
@@ -96,6 +97,7 @@ impl Leader {
     pub(crate) fn follow_split(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         let may_write = self.policy.level >= FormatLevel::FIVE && !self.run.is_stopped();
         let Some(order) = self.split.order().filter(|_| may_write) else { return Ok(()) };
+        let was_copying = self.split.record.is_copying();
         match (self.split.record.gate, order.role) {
             (SplitGate::Open, SplitRole::Staged) if self.split.record.lineage.is_none() => {
                 self.close_gate(rows, SplitGate::Staged);
@@ -116,6 +118,10 @@ impl Leader {
         if !is_copied(order) && self.split.record.followed.is_some_and(|it| order.epoch > it) {
             self.hold(rows, Hold::SPLIT, None)?;
             self.change_split(rows, |record| record.followed = None);
+        }
+        if was_copying && !self.split.record.is_copying() {
+            // Any replica may have a note, which has concerned only this split.
+            View::new(rows, &mut self.run.overlay).delete(LossNote::ROW);
         }
         Ok(())
     }
@@ -142,9 +148,12 @@ impl Leader {
         // The group has followed at least this map afterwards.
         let order = self.split.order();
         self.follow_split(rows, clock)?;
+        let loss = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
         match (step, order) {
             (SplitStep::Inspect, _) => Ok(self.split.answer()),
             (_, None) => Ok(RETRY),
+            // No swap may come before the heartbeat that reports the loss.
+            (SplitStep::Freeze { .. } | SplitStep::Seal { .. }, _) if loss.is_some() => Ok(RETRY),
             _ if self.run.synced(&self.context, rows)?.is_on() => {
                 Ok(Answer::Refused("it is synced".to_owned()))
             }

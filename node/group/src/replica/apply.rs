@@ -10,6 +10,7 @@
 //! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
 //! * The entry that starts a rewind is written only after a checkpoint of the state before it.
 
+use crate::messages::backup::SplitRecord;
 use crate::replica::backup::BackupFlags;
 use crate::replica::checkpoints::{RewindCheckpoints, expects_rewind, rewind_started_by};
 use crate::replica::feed::Feed;
@@ -148,15 +149,17 @@ impl Machine {
         self.feed.clone()
     }
 
-    /// Notes durably that this stopped replica has lost rows, if other clusters have copies of them.
+    /// Notes durably that this stopped replica has lost rows, if other clusters have copies of them
+    /// or a split is making one.
     pub fn note_loss(&self, map: &ClusterMap, note: LossNote) -> io::Result<()> {
         let namespace = map.group(self.group).map(|it| it.namespace);
         let is_synced = namespace.and_then(|id| map.namespace(id)).is_some_and(|it| it.spec.synced);
         let is_marked = is_synced && !map.peers.is_empty() && map.level >= FormatLevel::FIVE;
+        let rows = TabletRows::new(&self.engine, self.meta.tablet);
+        let is_marked = is_marked || SplitRecord::read(&rows)?.is_copying();
         if !is_marked || flotilla_base::flaws::leaves_incomplete_unmarked() {
             return Ok(());
         }
-        let rows = TabletRows::new(&self.engine, self.meta.tablet);
         let earlier = LossNote::read(&View::new(&rows, &mut Overlay::new()), self.meta.clock)?;
         let holes = incomplete::union(&note.holes, &earlier.map(|it| it.holes).unwrap_or_default());
         let is_shared = note.is_shared || namespace.is_some_and(|id| map.home_of(id).is_some());

@@ -19,8 +19,9 @@ pub(super) fn report(routes: &RoutingTable, rtt: Duration) -> SplitReport {
     {
         report.rtt_ms = u16::try_from(rtt.as_millis()).unwrap_or(u16::MAX);
         if split.phase != SplitPhase::Swapped {
-            let repaired = local(staging).filter(|child| matches!(child.incomplete(), Ok(Some(_))));
-            report.repaired.extend(repaired.map(|child| child.context.group));
+            let both = local(staging).chain(local(split.target));
+            let repaired = both.filter(|group| matches!(group.incomplete(), Ok(Some(_))));
+            report.repaired.extend(repaired.map(|group| group.context.group));
             continue;
         }
         report.swapped.insert(staging);

@@ -29,10 +29,15 @@ impl State {
     pub(super) fn may_lose_rows(&self, group: &GroupRecord) -> bool {
         let voters = group.voting();
         let lacks_majority = voters.iter().filter(|it| self.is_up(it)).count() * 2 <= voters.len();
-        let mut loads = voters.iter().filter_map(|it| self.live.loads.get(&it.node));
         group.forced.is_some()
-            || loads.any(|load| load.splits.repaired.contains(&group.id))
+            || self.is_reported_repaired(group.id)
             || (lacks_majority && voters.iter().any(|it| !self.is_intact(it)))
+    }
+
+    /// A node reports this until it has seen the end of the split that the repair has spoiled.
+    pub(super) fn is_reported_repaired(&self, group: GroupId) -> bool {
+        let mut loads = self.live.shown.nodes.iter().filter_map(|node| self.live.loads.get(node));
+        loads.any(|load| load.splits.repaired.contains(&group))
     }
 
     pub(super) fn is_spoiled(&self, staging: NamespaceId) -> bool {

@@ -39,7 +39,11 @@ impl State {
         self.check_has_no_split(target)?;
         self.check_group_limits(partitions)?;
         self.check_no_foreign_replicas()?;
-        if self.awaits_any_load() || self.groups_in(target.id).any(|it| self.awaits_size(it)) {
+        if self.awaits_any_load()
+            || self
+                .groups_in(target.id)
+                .any(|it| self.awaits_size(it) || self.is_reported_repaired(it.id))
+        {
             return Ok(Done::NotYet);
         }
         self.check_use_allows_split(target.id, force)?;

@@ -93,6 +93,19 @@ fn contents(groups: &[Solo]) -> (Vec<Row>, BTreeMap<Bytes, [u64; 3]>) {
     (rows, counts)
 }
 
+#[test]
+fn a_parent_that_was_repaired_during_a_copy_freezes_only_for_a_later_one() {
+    let mut parent = Solo::of_slots(SlotRange { first: Slot(0), last: Slot(9) });
+    see_map(&mut parent, 2, SplitRole::Copying);
+    state(&mut parent, SplitStep::Follow { since: Epoch(2) });
+    parent.rows.insert(LossNote::ROW, LossNote::default().encode());
+    assert_eq!(step(&mut parent, FREEZE), RETRY);
+    see_map(&mut parent, 3, SplitRole::Serving);
+    see_map(&mut parent, 4, SplitRole::Copying);
+    state(&mut parent, SplitStep::Follow { since: Epoch(4) });
+    assert_eq!(state(&mut parent, FREEZE).gate, SplitGate::Frozen(ATTEMPT));
+}
+
 /// A parent, its two children, and the state of the command.
 struct Rig {
     parent: Solo,

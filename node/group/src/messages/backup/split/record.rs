@@ -77,6 +77,11 @@ impl SplitRecord {
         Ok(record.transpose().map_err(io::Error::other)?.unwrap_or_default())
     }
 
+    /// Whether the group is the source or a destination of a split's copy.
+    pub(crate) fn is_copying(&self) -> bool {
+        self.followed.is_some() || self.gate == SplitGate::Staged
+    }
+
     /// The answer to a step. The node adds the position once the step is applied.
     pub(crate) fn state(&self) -> SplitState {
         let checkpoint = self.copy.as_ref().and_then(|copy| copy.checkpoint.clone());
