@@ -23,6 +23,9 @@ use flotilla_topology::api::{
 use flotilla_topology::ids::{Epoch, NamespaceId};
 use flotilla_topology::policy::{FormatLevel, Split, SplitPhase};
 
+/// How long a split counts as active after its last request or its swap.
+const ACTIVE_MS: u64 = 120_000;
+
 /// What this PD leader has seen of a split. It is not stored.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct SplitActivity {
@@ -45,8 +48,11 @@ impl State {
         self.durable.splits()
     }
 
-    pub(super) fn has_splits(&self) -> bool {
-        self.splits().next().is_some()
+    /// Whether a command is working on a split, or has only just swapped its groups. An abandoned
+    /// copy, and old groups that an archive holds, may stay for days.
+    pub(super) fn has_active_split(&self) -> bool {
+        let idle_ms = |staging| self.live.now_ms - self.split_activity(staging).active_ms;
+        self.splits().any(|(staging, _)| idle_ms(staging) < ACTIVE_MS)
     }
 
     pub(super) fn split_of(&self, target: NamespaceId) -> Option<(NamespaceId, Split)> {
@@ -294,8 +300,8 @@ impl State {
 
     fn finish_or_cancel(&self, staging: NamespaceId, split: Split) -> String {
         format!(
-            "finish the split with `flotilla namespace split {0} --partitions {1}`, or cancel it \
-             with `flotilla namespace split {0} --cancel`",
+            "finish the split with `flotilla namespace split {0} --partitions {1} --yes`, or \
+             cancel it with `flotilla namespace split {0} --cancel`",
             self.info_of(split.target).spec.name,
             self.info_of(staging).spec.partitions
         )

@@ -98,7 +98,7 @@ impl State {
     /// Whether PD evens out replicas and leaders at the moment. During a split the nodes hold some
     /// data twice, so such moves would have to be undone.
     pub(super) fn evens_out(&self) -> bool {
-        self.balances() && !self.has_splits()
+        self.balances() && !self.has_active_split()
     }
 
     /// Whether PD may make moves that no group needs.

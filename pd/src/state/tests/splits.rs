@@ -325,13 +325,23 @@ fn conflicting_changes_and_the_use_of_staging_are_refused() {
 }
 
 #[test]
+fn old_groups_that_stay_do_not_hold_back_balancing() {
+    let mut world = copying();
+    let attempt = pause(&mut world);
+    assert!(swap(&mut world, attempt) && world.state.has_active_split());
+    world.now_ms += 120_000;
+    report(&mut world, |_, _| {});
+    assert!(phase(&world).is_some() && !world.state.has_active_split());
+}
+
+#[test]
 fn a_split_is_a_notice_until_its_command_falls_silent() {
     let mut world = cluster(1);
     let before = world.state.problems().lines;
     assert_eq!(start(&mut world, 4), Ok(true));
     assert_eq!(world.state.problems().lines, before);
     world.pass(30_000, &["n1", "n2", "n3"], &[]);
-    assert!(world.has_problem("`flotilla namespace split jobs --partitions 4`"));
+    assert!(world.has_problem("`flotilla namespace split jobs --partitions 4 --yes`"));
     let progress = SplitProgress { percent: 40, eta_seconds: Some(9) };
     send(&mut world, SplitRequest::Report { staging: STAGING, progress });
     assert!(!world.has_problem("split"));
