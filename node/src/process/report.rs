@@ -225,24 +225,12 @@ impl GroupKeeper {
 
     /// The answer of `/ready`: whether this node can serve every key now, with current replicas.
     pub fn readiness(&self) -> Health {
-        self.readiness_for(None)
-    }
-
-    /// The same for the clients of one namespace, whom the new copy of another does not concern.
-    fn readiness_for(&self, namespace: Option<&str>) -> Health {
-        let (mut reasons, map) = (self.reasons_not_ready(), self.routes.map());
-        let mut all = map.iter().flat_map(|map| &map.namespaces);
-        let loading = all.find(|info| {
-            info.options.from_peers && namespace.is_none_or(|name| name == info.spec.name)
-        });
-        reasons.extend(loading.map(|info| {
-            format!("namespace `{}` answers LOADING until its peers have filled it", info.spec.name)
-        }));
+        let reasons = self.reasons_not_ready();
         let details = serde_json::json!({ "node": self.routes.node, "reasons": reasons });
         Health::new(reasons.is_empty(), details)
     }
 
-    /// The reasons of [`GroupKeeper::readiness`] that concern the node and its groups.
+    /// The reasons of [`GroupKeeper::readiness`].
     pub(super) fn reasons_not_ready(&self) -> Vec<String> {
         let map = self.routes.map();
         reasons_not_ready(&self.routes.node, map.as_deref(), &self.monitor.sampled(&self.routes))
@@ -311,10 +299,7 @@ fn group_faults(
         // Clients do not depend on a replica that a move is still adding here.
         let joins = |it: &ReplicaInfo| it.node == node && map.placement.joining.contains(&it.id);
         let holder = if info.replicas.iter().any(joins) { None } else { Some(node) };
-        let fault = group_fault(holder, info, observed)?;
-        // Nor do they depend on the groups in a split's staging namespace.
-        let is_staging = map.namespace(info.namespace).is_some_and(|it| it.is_staging());
-        (!is_staging).then_some((info.id, fault))
+        Some((info.id, group_fault(holder, info, observed)?))
     })
 }
 

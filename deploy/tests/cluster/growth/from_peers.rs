@@ -8,7 +8,7 @@ use std::time::Duration;
 const CREATE: &str = "namespace create default --from-peers --partitions 4 --replicas 1";
 
 fn await_loading(demo: &Demo, cluster: &str) -> Redis {
-    demo.route_answers(cluster, "/ready", 503, "LOADING");
+    demo.route_answers(cluster, "/available", 503, "LOADING");
     demo.redis(cluster, 0)
 }
 
@@ -29,6 +29,7 @@ fn a_new_copy_refuses_commands_until_its_peer_has_filled_it() {
     for line in ["SET user:1 blank NX", "GET user:1", "DBSIZE"] {
         refuses(&mut west, &words(line), "LOADING");
     }
+    demo.route_answers("west", "/ready", 200, "reasons");
     demo.status_says("it waits for the data of `east`");
     assert!(demo.does(&words("namespace drop default --cluster east")).contains("LAST whole copy"));
     let plan = demo.does(&words("namespace end-loading default --cluster west"));

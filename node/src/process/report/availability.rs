@@ -156,12 +156,8 @@ fn refusal(status: StatusCode, reason: &str) -> Response {
 impl Availability {
     /// The answer of `/ready`, and with a `check` also of the lag and the home.
     async fn answer(&self, check: Option<Check>) -> Response {
-        // A home must not lose its writers because another namespace is loading.
-        let used = check.as_ref().and_then(|check| {
-            let is_writer = check.writable == Writable::Required;
-            check.namespace.clone().or_else(|| is_writer.then(|| DEFAULT_NAMESPACE.to_owned()))
-        });
-        let mut faults = Vec::new();
+        let used = check.as_ref().and_then(|check| check.namespace.as_deref());
+        let mut faults = Vec::from_iter(self.loading(used.unwrap_or(DEFAULT_NAMESPACE)));
         if let Some((check, map)) = check.zip(self.keeper.routes.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
@@ -171,18 +167,25 @@ impl Availability {
                 return refusal(StatusCode::NOT_FOUND, "there is no such namespace");
             }
             namespaces.retain(|info| info.spec.synced && !info.options.from_peers);
-            faults = self.lagging(&map, &namespaces, &check).await;
+            faults.extend(self.lagging(&map, &namespaces, &check).await);
             if check.writable == Writable::Required {
                 faults.extend(self.unwritable(check.namespace.as_deref()));
             }
         }
-        let mut health = self.keeper.readiness_for(used.as_deref());
+        let mut health = self.keeper.readiness();
         health.ok &= faults.is_empty();
         if let Some(reasons) = health.details.get_mut("reasons").and_then(|it| it.as_array_mut()) {
             reasons.extend(faults.into_iter().map(Into::into));
         }
         let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         (status, Json(health)).into_response()
+    }
+
+    /// The fault of a new copy. It does not concern the clients of other namespaces.
+    fn loading(&self, name: &str) -> Option<String> {
+        let map = self.keeper.routes.map()?;
+        let is_loading = map.namespace_named(name)?.options.from_peers;
+        is_loading.then(|| format!("namespace `{name}` answers LOADING until peers have filled it"))
     }
 
     /// Why this cluster takes no writes to a namespace, or to `default` if none is named.
