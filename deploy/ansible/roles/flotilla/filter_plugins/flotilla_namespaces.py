@@ -60,6 +60,10 @@ def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
             )
         if unsynced:
             commands.append(["namespace", "sync", f"--cluster={target['name']}", "--", *unsynced])
+        # In an entirely new deployment, no cluster has data that the others could wait for.
+        if there and not served:
+            cluster = f"--cluster={target['name']}"
+            commands.append(["namespace", "end-loading", cluster, "--yes", "--", *there])
     # A new copy needs a peer that syncs the namespace already.
     return commands + creations
 
