@@ -7,6 +7,7 @@ use super::durable::GroupRecord;
 use flotilla_topology::api::{LinkState, OperationKind, Standing};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Action;
 use flotilla_topology::slot::Slot;
@@ -374,8 +375,11 @@ impl State {
         for ((peer, state), (groups, detail)) in bad {
             let name = self.durable.peers.get(&peer).map(|record| record.peer.name.as_str());
             let is_fenced = RefusalKind::of(&detail) == Some(RefusalKind::Fenced);
+            let can_load = RefusalKind::of(&detail) == Some(RefusalKind::NoNamespace)
+                && self.map.peer_levels.get(&peer).is_some_and(|it| *it >= FormatLevel::FIVE);
+            let advice = if can_load { ", with --from-peers if it has data" } else { "" };
             lines.push(format!(
-                "{LINK_PREFIX}{}: {} {}: {detail:.200}",
+                "{LINK_PREFIX}{}: {} {}: {detail:.200}{advice}",
                 name.map_or_else(|| peer.to_string(), |name| format!("`{name}`")),
                 count_groups(&groups),
                 state_words(if is_fenced { LinkState::Refused } else { state })

@@ -398,7 +398,12 @@ impl Regions<'_> {
         if map.namespace_named(namespace).is_some() {
             return Some(Action::Sync(namespace.to_owned(), cluster));
         }
-        let info = self.statuses.values().find_map(|status| status.synced(namespace))?;
-        Some(Action::Create(info.clone(), cluster, self.home(namespace)?.name.clone()))
+        let mut info = self.statuses.values().find_map(|status| status.synced(namespace))?.clone();
+        let home = self.home(namespace)?.name.clone();
+        // A home that is created again has lost its state, and a rejoin refills it.
+        info.options.from_peers = map.level >= crate::policy::FormatLevel::FIVE
+            && home != cluster
+            && self.fill_sources(id, namespace).is_ok();
+        Some(Action::Create(info, cluster, home))
     }
 }

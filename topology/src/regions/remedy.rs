@@ -77,6 +77,9 @@ impl Action {
                     add(&["--route-prefix", &char::from(rule.delimiter()).to_string()]);
                     add(&["--route-parts", &rule.parts().to_string()]);
                 }
+                if options.from_peers {
+                    add(&["--from-peers"]);
+                }
             }
         }
         words

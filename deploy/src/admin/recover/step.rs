@@ -38,7 +38,11 @@ impl Step {
             Action::Failback(name) => Some(Step::Failback(name)),
             Action::Rejoin(name) => Some(Step::Rejoin(name)),
             Action::Resume(peer, at) => Some(Step::Resume { peer, at }),
-            Action::Create(info, at, home) if at != home => Some(Step::Create { info, at, home }),
+            Action::Create(mut info, at, home) if at != home => {
+                // The steps that follow would refuse a copy that is still loading.
+                info.options.from_peers = false;
+                Some(Step::Create { info, at, home })
+            }
             _ => None,
         }
     }
@@ -73,7 +77,6 @@ impl Step {
             Step::Create { info, at, home } => {
                 let id = clusters.find(at)?;
                 let (spec, mut options, home) = (info.spec.clone(), info.options, home.clone());
-                options.from_peers = false;
                 if clusters.status(id).await?.map.level < FormatLevel::FIVE {
                     options.size_limit = None;
                 }
