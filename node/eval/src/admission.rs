@@ -25,9 +25,7 @@ pub fn admit_explained(
 ) -> Result<(), Reply> {
     let spec = command.spec;
     if policy.loading {
-        return Err(Reply::error(
-            "LOADING this namespace is being copied from another cluster, see flotilla status",
-        ));
+        return Err(Reply::error("LOADING this namespace is being copied from another cluster"));
     }
     // An older node could not decode the batch that such a command is forwarded in.
     if spec.flags.has(Flags::LEVEL_4) && policy.level < FormatLevel::FOUR {
