@@ -415,6 +415,8 @@ mod tests {
                     publish: PublishScope::Mesh,
                     routing: Routing::Prefix(PrefixRule::new(b'/', 3).unwrap()),
                     expiration: Expiration::Local,
+                    split: None,
+                    from_peers: false,
                     size_limit: None,
                 },
                 key_bytes_max: 7,

@@ -10,21 +10,50 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum SplitRequest {
-    /// Creates the staging namespace, unless this split has begun. `force` accepts that commands
-    /// have recently mixed slots. Answered with a plan.
-    Start { partitions: u32, force: bool },
+    /// Creates the staging namespace, unless this split has begun. Answered with a plan.
+    Start {
+        /// The new number of groups.
+        partitions: u32,
+        /// Accepts that commands have recently mixed slots.
+        force: bool,
+    },
     /// Shows that a command is copying. Answered with the map.
-    Report { staging: NamespaceId, progress: SplitProgress },
-    /// Begins a pause, unless one is running. `force` is as above. Answered with the map.
-    Pause { staging: NamespaceId, force: bool },
+    Report {
+        /// Identifies the split.
+        staging: NamespaceId,
+        /// How far the command has come.
+        progress: SplitProgress,
+    },
+    /// Begins a pause, unless one is running. Answered with the map.
+    Pause {
+        /// Identifies the split.
+        staging: NamespaceId,
+        /// Accepts that commands have recently mixed slots.
+        force: bool,
+    },
     /// Ends this pause without a swap, if it is still running. Answered with the map.
-    Resume { staging: NamespaceId, attempt: Epoch },
+    Resume {
+        /// Identifies the split.
+        staging: NamespaceId,
+        /// Identifies the pause.
+        attempt: Epoch,
+    },
     /// Swaps the groups, if this pause is still running. The caller has sealed every child.
     /// Answered with the map, which shows whether they were swapped.
-    Swap { staging: NamespaceId, attempt: Epoch },
+    Swap {
+        /// Identifies the split.
+        staging: NamespaceId,
+        /// Identifies the pause.
+        attempt: Epoch,
+    },
     /// Fails this split unless it is swapped, because `parent` no longer has the log that its
     /// children need. Answered with the map.
-    Fail { staging: NamespaceId, parent: GroupId },
+    Fail {
+        /// Identifies the split.
+        staging: NamespaceId,
+        /// The group whose log has the gap.
+        parent: GroupId,
+    },
     /// Drops the children. Refused after the swap. Answered with a plan.
     Cancel,
 }
