@@ -22,6 +22,21 @@ const BATCH_BYTES: usize = 1 << 20;
 /// What each operation counts for besides its bytes, which limits the operations of a batch.
 const OP_BYTES: usize = 128;
 
+fn op_bytes(op: &RowOp) -> usize {
+    match op {
+        RowOp::Put { key, value, .. } => key.len() + value.len(),
+        RowOp::Delete { key } => key.len(),
+        RowOp::DeleteRange { from, to } => from.len() + to.len(),
+        RowOp::Message(_) => 0,
+    }
+}
+
+/// The size of a batch, counted as for [`BATCH_BYTES`].
+pub(super) fn batch_bytes(call: &Call) -> usize {
+    let Call::Step { step: Step::Split(SplitStep::Load { ops, .. }), .. } = call else { return 0 };
+    ops.iter().map(|op| op_bytes(op) + OP_BYTES).sum()
+}
+
 /// What is sent to one child.
 pub(super) struct Child {
     pub(super) group: GroupId,
@@ -148,12 +163,7 @@ impl Feed {
 
     /// Returns the size of the operation.
     fn add(&mut self, op: RowOp) -> Result<usize, FeedError> {
-        let bytes = match &op {
-            RowOp::Put { key, value, .. } => key.len() + value.len(),
-            RowOp::Delete { key } => key.len(),
-            RowOp::DeleteRange { from, to } => from.len() + to.len(),
-            RowOp::Message(_) => 0,
-        };
+        let bytes = op_bytes(&op);
         let (run, checkpoint, children) = (self.run, &self.checkpoint, &mut self.children[..]);
         match split_destination_under(&op, Some(self.routing))? {
             Destination::Slot(slot) => {

@@ -99,14 +99,7 @@ impl<'a> Splitter<'a> {
             let child = *children.first().ok_or_else(unexpected)?;
             let staging = Staging { cluster, name, target: target.id, id, child };
             self.staging.set(Some(staging));
-            let (estimate, large_entry) = Default::default();
-            let shared = Shared {
-                cluster,
-                run: rand::random(),
-                routing: target.options.routing,
-                estimate,
-                large_entry,
-            };
+            let shared = Shared::new(cluster, target.options.routing);
             let copied = Copier { shared: &shared, staging, force, notify }.run(&map).await;
             (finished.changed, finished.bytes) = (true, shared.estimate.borrow().copied());
             let why = match copied {

@@ -3,7 +3,7 @@
 //! Any future here may be dropped: a batch stays in the [`Feed`] until it is acknowledged.
 
 use super::estimate::Estimate;
-use super::feed::{Child, Feed, FeedError, slowest};
+use super::feed::{Child, Feed, FeedError, batch_bytes, slowest};
 use super::pace::Round;
 use super::stop::stop_at;
 use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
@@ -18,6 +18,7 @@ use flotilla_topology::routing::Routing;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
 
 /// How long rows are read from one snapshot. The log grows meanwhile.
 const ROWS_TIME: Duration = Duration::from_secs(3);
@@ -25,6 +26,9 @@ const ROWS_TIME: Duration = Duration::from_secs(3);
 const PAGES_AHEAD: usize = 4;
 /// Batches in flight to one child.
 const LOADS_AT_ONCE: usize = 3;
+/// The size of the batches in flight to all children. Groups share a node's log and connections, so
+/// a client's write may queue behind all of them.
+const WINDOW_BYTES: usize = 4 << 20;
 /// Children of one parent that are sent requests at the same time.
 const CHILDREN_AT_ONCE: usize = 256;
 /// How often the hold is moved.
@@ -58,7 +62,23 @@ pub(super) struct Shared<'a> {
     pub(super) routing: Routing,
     pub(super) estimate: RefCell<Estimate>,
     /// Locked while an entry that takes several answers is in memory.
-    pub(super) large_entry: tokio::sync::Mutex<()>,
+    large_entry: tokio::sync::Mutex<()>,
+    /// The free part of [`WINDOW_BYTES`].
+    window: Semaphore,
+}
+
+impl<'a> Shared<'a> {
+    pub(super) fn new(cluster: &'a Cluster, routing: Routing) -> Shared<'a> {
+        let (estimate, large_entry) = Default::default();
+        let window = Semaphore::new(WINDOW_BYTES);
+        Shared { cluster, run: rand::random(), routing, estimate, large_entry, window }
+    }
+
+    /// Sends a batch once the window has room for it. A larger one takes the whole window.
+    async fn in_window<T>(&self, batch: &Call, send: impl Future<Output = T>) -> T {
+        let _permit = self.window.acquire_many(batch_bytes(batch).min(WINDOW_BYTES) as u32).await;
+        send.await
+    }
 }
 
 /// Runs so many futures at a time until one fails. The results are in no particular order.
@@ -86,10 +106,11 @@ async fn step(
     state_in(cluster.step(group, Step::Split(step), timeout).await?)
 }
 
-async fn load(cluster: &Cluster, child: &mut Child, timeout: Duration) -> Result<(), Setback> {
-    let mut loaded = 0;
+async fn load(shared: &Shared<'_>, child: &mut Child, timeout: Duration) -> Result<(), Setback> {
+    let (cluster, mut loaded) = (shared.cluster, 0);
     if let Some(node) = &child.leader {
-        let calls = child.unsent.iter().map(|call| cluster.call(node, call));
+        let calls =
+            child.unsent.iter().map(|call| shared.in_window(call, cluster.call(node, call)));
         let mut answers = stream::iter(calls).buffered(LOADS_AT_ONCE);
         while let Some(Ok(Answer::Split(state))) = answers.next().await {
             (loaded, child.at) = (loaded + 1, state.at);
@@ -97,7 +118,8 @@ async fn load(cluster: &Cluster, child: &mut Child, timeout: Duration) -> Result
     }
     // After a batch has arrived early or the leader has changed, the rest go one at a time.
     for call in &child.unsent[loaded..] {
-        let (answer, node) = cluster.at_leader(child.group, call, timeout).await?;
+        let send = cluster.at_leader(child.group, call, timeout);
+        let (answer, node) = shared.in_window(call, send).await?;
         (child.at, child.leader) = (state_in(answer)?.at, Some(node));
     }
     child.unsent.clear();
@@ -281,9 +303,9 @@ impl<'a> Parent<'a> {
     }
 
     async fn flush(&mut self, timeout: Duration) -> Result<(), Setback> {
-        let cluster = self.shared.cluster;
+        let shared = self.shared;
         let waiting = self.feed.children.iter_mut().filter(|it| !it.unsent.is_empty());
-        all(CHILDREN_AT_ONCE, waiting.map(|child| load(cluster, child, timeout))).await.map(drop)
+        all(CHILDREN_AT_ONCE, waiting.map(|child| load(shared, child, timeout))).await.map(drop)
     }
 
     pub(super) async fn freeze(&mut self, attempt: Epoch) -> Result<(), Setback> {
@@ -303,12 +325,12 @@ impl<'a> Parent<'a> {
         let inheritance = self.frozen.inheritance.take().ok_or_else(unexpected)?;
         self.replay(self.frozen.at, PAUSED_TIMEOUT).await?;
         self.check_position(self.frozen.at)?;
-        let (cluster, run, inheritance) = (self.shared.cluster, self.feed.run, &inheritance);
+        let (shared, run, inheritance) = (self.shared, self.feed.run, &inheritance);
         let seals = self.feed.children.iter_mut().map(|child| async move {
-            load(cluster, child, PAUSED_TIMEOUT).await?;
+            load(shared, child, PAUSED_TIMEOUT).await?;
             let (batches, start, inheritance) = (child.batches, child.at, inheritance.clone());
             let seal = SplitStep::Seal { run, batches, attempt, inheritance, start };
-            step(cluster, child.group, seal, PAUSED_TIMEOUT).await
+            step(shared.cluster, child.group, seal, PAUSED_TIMEOUT).await
         });
         all(CHILDREN_AT_ONCE, seals).await.map(drop)
     }
