@@ -111,11 +111,16 @@ impl State {
         found.map(|(node, _)| node.clone())
     }
 
-    fn is_pause_over(&self, staging: NamespaceId) -> bool {
+    /// The time after which PD ends a pause.
+    pub(super) fn pause_limit_ms(&self, staging: NamespaceId) -> u64 {
         let rtt_ms = self.live.loads.values().map(|load| load.splits.rtt_ms).max().unwrap_or(0);
-        let limit_ms = PAUSE_MS
+        PAUSE_MS
             .max(PAUSE_ROUND_TRIPS * u64::from(rtt_ms))
-            .max(PAUSE_MS_PER_CHILD * u64::from(self.info_of(staging).spec.partitions));
+            .max(PAUSE_MS_PER_CHILD * u64::from(self.info_of(staging).spec.partitions))
+    }
+
+    fn is_pause_over(&self, staging: NamespaceId) -> bool {
+        let limit_ms = self.pause_limit_ms(staging);
         // PD's own clock stands still while it waits for its store, and the wall clock can go back.
         self.split_activity(staging).paused_ms.is_none_or(|(own_ms, wall_ms)| {
             (self.live.now_ms - own_ms).max(self.live.wall_ms.saturating_sub(wall_ms)) >= limit_ms

@@ -32,7 +32,7 @@ impl State {
         self.check_not_splitting(target)?;
         if partitions == target.spec.partitions {
             let line =
-                format!("namespace `{name}` already has {partitions} partitions: nothing changes");
+                format!("namespace `{name}` already has that many partitions: nothing changes");
             return Ok(plan(false, vec![line]));
         }
         check_growth(&target.spec, partitions)?;
@@ -128,10 +128,11 @@ impl State {
     fn what_split_means(&self, target: &NamespaceInfo, staging: NamespaceId) -> Vec<String> {
         let mut lines = vec![format!(
             "namespace `{}` goes from {} to {} partitions: it serves while its data is copied, \
-             and then holds commands for about a second",
+             and then holds commands for up to {:.1} s",
             target.spec.name,
             target.spec.partitions,
-            self.info_of(staging).spec.partitions
+            self.info_of(staging).spec.partitions,
+            self.pause_limit_ms(staging) as f64 / 1000.0
         )];
         let mut added: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
         for child in self.groups_in(staging) {
@@ -142,7 +143,8 @@ impl State {
             }
         }
         lines.extend(added.into_iter().map(|(node, (count, bytes))| {
-            format!("node `{node}` gets {count} replicas, with about {}", format_size(bytes))
+            let replicas = if count == 1 { "replica" } else { "replicas" };
+            format!("node `{node}` gets {count} {replicas}, with about {}", format_size(bytes))
         }));
         if target.spec.partitions == 1 {
             lines.push("afterwards, keys that are used together must be in one slot".to_owned());
