@@ -57,7 +57,8 @@ pub fn run(args: &SplitArgs) -> anyhow::Result<ExitCode> {
             println!("{:#}", json!({ "changed": plan.changed, "dry_run": dry_run, "plan": lines }));
         } else {
             pds::print_plan(&lines, !dry_run);
-            if dry_run && !args.operator.dry_run {
+            let current = cluster.map().namespace_named(&args.name).map(|it| it.spec.partitions);
+            if dry_run && !args.operator.dry_run && current != args.partitions {
                 println!("pass --yes to split it");
             }
         }

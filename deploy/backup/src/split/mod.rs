@@ -15,7 +15,9 @@ mod stop;
 use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use copy::Copier;
-use flotilla_group::messages::backup::{Answer, SplitGate, SplitStep, Step};
+use flotilla_group::messages::backup::{
+    Answer, CopyCheckpoint, Position, SplitGate, SplitStep, Step,
+};
 use flotilla_topology::api::{
     ClusterMap, OperationState, SchedulePlan, SplitProgress, SplitRequest,
 };
@@ -30,6 +32,8 @@ use std::time::{Duration, Instant};
 
 /// How often one command starts a copy from nothing.
 const STARTS_MAX: u32 = 3;
+/// How often it takes the children back from a command that has started at the same time.
+const CONTESTS_MAX: u32 = 3;
 /// How long a split waits for PD to delete the old groups of the previous one.
 const EARLIER_SPLIT_TIMEOUT: Duration = Duration::from_secs(120);
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -70,19 +74,21 @@ pub struct Splitter<'a> {
     partitions: u32,
     force: bool,
     staging: Cell<Option<Staging<'a>>>,
+    is_swapped: Cell<bool>,
 }
 
 impl<'a> Splitter<'a> {
     /// `force` accepts that commands have recently mixed slots.
     pub fn new(cluster: &'a Cluster, name: &'a str, partitions: u32, force: bool) -> Splitter<'a> {
-        Splitter { cluster, name, partitions, force, staging: Cell::new(None) }
+        let (staging, is_swapped) = Default::default();
+        Splitter { cluster, name, partitions, force, staging, is_swapped }
     }
 
     /// Starts or resumes the split, and returns when the new groups serve.
     pub async fn run(&self, notify: &dyn Fn(Event<'_>)) -> Result<Finished> {
         self.await_earlier_split(notify).await?;
         let (cluster, name, force) = (self.cluster, self.name, self.force);
-        let (mut finished, mut starts) = (Finished::default(), 0);
+        let (mut finished, mut starts, mut contests) = (Finished::default(), 0, 0);
         let (children, paused) = loop {
             let plan = self.ask(SplitRequest::Start { partitions: self.partitions, force }).await?;
             notify(Event::Started(&plan.lines));
@@ -104,6 +110,12 @@ impl<'a> Splitter<'a> {
             (finished.changed, finished.bytes) = (true, shared.estimate.borrow().copied());
             let why = match copied {
                 Ok(paused) => break (children, Some(paused)),
+                Err(Setback::Superseded)
+                    if contests < CONTESTS_MAX && has_won(&shared, staging).await =>
+                {
+                    contests += 1;
+                    continue;
+                }
                 Err(setback) => self.reason_to_start_over(staging, plan.operation, setback).await?,
             };
             let Some(why) = why else { break (children, None) };
@@ -115,6 +127,7 @@ impl<'a> Splitter<'a> {
             }
             notify(Event::Delayed(&format!("starting over: {why}")));
         };
+        self.is_swapped.set(true);
         stop::stop_at("swapped").await;
         // A namespace may also have had this many partitions from the start.
         let map = cluster.map();
@@ -136,6 +149,9 @@ impl<'a> Splitter<'a> {
 
     /// How to go on with an unfinished split, as the end of a message.
     pub fn advice(&self) -> String {
+        if self.is_swapped.get() {
+            return "; the groups are swapped, and the split finishes by itself".to_owned();
+        }
         format!(
             "; repeat this command to resume, or give up with `flotilla namespace split {} \
              --cancel`",
@@ -232,6 +248,18 @@ impl<'a> Splitter<'a> {
             self.name
         ))
     }
+}
+
+/// Commands that start together can each take some children. The one with the first child goes on.
+async fn has_won(shared: &Shared<'_>, staging: Staging<'_>) -> bool {
+    // A child has always applied batch 0 of its run, and refuses any batch of another run.
+    let checkpoint = CopyCheckpoint { log: Position::default(), next_row: None, bytes: 0 };
+    let probe = SplitStep::Load { run: shared.run, batch: 0, ops: Vec::new(), checkpoint };
+    matches!(staging.stage().await, Ok(Stage::Copying | Stage::Pausing(_)))
+        && matches!(
+            shared.cluster.step(staging.child, Step::Split(probe), LEADER_TIMEOUT).await,
+            Ok(Answer::Split(_))
+        )
 }
 
 fn ids_of(map: &ClusterMap, namespace: NamespaceId) -> Vec<GroupId> {

@@ -186,7 +186,12 @@ fn refusals_dry_runs_and_a_cancelled_split_change_nothing() {
     assert_eq!(groups(), before);
     assert_eq!(send(&mut redis, "INCR counter"), "2");
 
-    Splitting::start(&demo, 6, None).finish();
+    let rivals = std::thread::scope(|scope| {
+        let rivals = [(); 2].map(|()| scope.spawn(|| split("default --partitions 6 --yes")));
+        rivals.map(|rival| rival.join().unwrap())
+    });
+    assert!(rivals.iter().any(|output| output.status.success()), "{rivals:?}");
+    expect_partitions(&demo, 6);
     let after = groups();
     demo.does(&words("namespace split default --partitions 6 --yes"));
     assert_eq!(send(&mut redis, "INCR counter"), "3");
