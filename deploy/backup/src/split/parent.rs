@@ -119,7 +119,10 @@ async fn load(shared: &Shared<'_>, child: &mut Child, timeout: Duration) -> Resu
     // After a batch has arrived early or the leader has changed, the rest go one at a time.
     for call in &child.unsent[loaded..] {
         let send = cluster.at_leader(child.group, call, timeout);
-        let (answer, node) = shared.in_window(call, send).await?;
+        let (answer, node) = shared.in_window(call, send).await.map_err(|error| match error {
+            Error::Unreachable(_) => error.within("", " (its node may be throttling writes)"),
+            error => error,
+        })?;
         (child.at, child.leader) = (state_in(answer)?.at, Some(node));
     }
     child.unsent.clear();

@@ -4,6 +4,7 @@
 //! or queued here. A cluster member serves these requests on its RPC port, to operators'
 //! certificates only. A standalone node has no such port, and serves them as Redis commands.
 
+mod backpressure;
 mod unfinished;
 
 use crate::router::RoutingTable;
@@ -281,9 +282,14 @@ impl RoutingTable {
         answer.unwrap_or(Answer::Retry { leader: None })
     }
 
-    /// `None` if the map or the group is not here.
+    /// `None` if the map or the group is not here, or the store is too busy.
     async fn try_backup(&self, call: Call) -> io::Result<Option<Answer>> {
         let backups = &self.backups;
+        if backpressure::may_wait(&call)
+            && !backpressure::await_low_pressure(backups.store(|stores| &stores.engine)?).await?
+        {
+            return Ok(None);
+        }
         Ok(Some(match call {
             Call::Map => {
                 let Some(map) = self.map() else { return Ok(None) };
