@@ -10,7 +10,7 @@ use crate::router::replan::retired;
 use crate::router::retry::may_wait_on;
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{ClientPort, Deadline, SessionView};
+use crate::server::{ClientPort, Deadline, FOREIGN_GROUP, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
@@ -273,7 +273,7 @@ fn place_request(
     }
 }
 
-/// The same for a transaction. A key counts as changed if the group that watched it serves no more.
+/// The same for a transaction. A key counts as changed if its namespace was split since WATCH.
 fn place_transaction(
     map: &ClusterMap,
     session: SessionView,
@@ -284,9 +284,11 @@ fn place_transaction(
         Some(group) => map.split_order(group.namespace).role == SplitRole::Retired,
         None => watch.group < map.next_group && map.namespace(session.namespace).is_some(),
     };
+    let is_own = |watch: &Watch| watch.group != FOREIGN_GROUP;
+    let watches = &transaction.watches;
     match place(map, session, transaction.keys()) {
-        Ok(at) if transaction.watches.iter().all(|watch| watch.group == at.0) => Ok(at),
-        _ if transaction.watches.iter().any(has_ended) => Err(Reply::NullArray),
+        Ok(at) if watches.iter().all(|watch| watch.group == at.0) => Ok(at),
+        _ if watches.iter().all(is_own) && watches.iter().any(has_ended) => Err(Reply::NullArray),
         Ok(_) => Err(Reply::error(
             "CROSSSLOT a watched key is in another namespace: UNWATCH, and SELECT before WATCH",
         )),

@@ -74,6 +74,7 @@ pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
 pub(crate) use presence::{Presence, Sender};
 pub use push::{Demand, Hub, Progress, Space, space_of};
+pub(crate) use transaction::FOREIGN_GROUP;
 
 // Former names, for programs written against releases 0.1.0 and 0.2.0.
 pub use self::{BatchLimits as RunLimits, BlockedClient as Patience, ClientPort as Door};

@@ -8,7 +8,11 @@ use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, WATCHES_MAX, Watch, refusal, too_large};
 use flotilla_protocol::command::{Command, Family, Id, Place};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::ids::{GroupId, NamespaceId};
+
+/// Stands for the group of a watch that began in another namespace than its transaction's. Only the
+/// connection knows that: a map forgets dropped groups, like those that a split has replaced.
+pub(crate) const FOREIGN_GROUP: GroupId = GroupId(!0);
 
 /// A queued command.
 enum Queued {
@@ -72,7 +76,7 @@ pub(super) struct Pending {
 /// A complete transaction, ready for EXEC.
 pub(super) struct Closed {
     commands: Vec<Queued>,
-    watches: Vec<Watch>,
+    watches: Vec<(NamespaceId, Watch)>,
 }
 
 impl Pending {
@@ -245,7 +249,6 @@ impl Pending {
                         reply to WATCH.";
             return Err(Reply::error(line));
         }
-        let watches = watches.into_iter().map(|(_, watch)| watch).collect();
         Ok(Closed { commands: queue.commands, watches })
     }
 }
@@ -281,9 +284,14 @@ impl Closed {
         };
     }
 
-    /// The group's part; none if the connection can answer by itself.
-    pub(super) fn transaction(&mut self) -> Option<Transaction> {
-        let watches = std::mem::take(&mut self.watches);
+    /// The group's part in a namespace; none if the connection can answer by itself.
+    pub(super) fn transaction(&mut self, namespace: Option<NamespaceId>) -> Option<Transaction> {
+        let marked = |(of, watch): (NamespaceId, Watch)| match Some(of) == namespace {
+            true => watch,
+            false => Watch { group: FOREIGN_GROUP, ..watch },
+        };
+        let watches: Vec<Watch> =
+            std::mem::take(&mut self.watches).into_iter().map(marked).collect();
         let of_group = |queued: &Queued| match queued {
             Queued::Group(command) => Some(command.clone()),
             Queued::Local(_) | Queued::Answered(..) => None,
@@ -303,5 +311,24 @@ impl Closed {
             Queued::Answered(command, reply) => (command, Some(reply)),
         });
         paired.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::messages::transaction::WatchStart;
+
+    #[test]
+    fn a_watch_keeps_its_group_only_in_the_namespace_where_it_began() {
+        for (namespace, group) in [(1, GroupId(7)), (2, FOREIGN_GROUP)] {
+            let since = WatchStart { term: 1, run: 1, change: 0, end_ms: 0 };
+            let watch = Watch { group: GroupId(7), key: Bytes::from_static(b"k"), since };
+            let mut pending = Pending::default();
+            assert_eq!(pending.watched(NamespaceId(1), Ok(vec![watch])), Reply::Ok);
+            assert_eq!(pending.open(), Reply::Ok);
+            let transaction = pending.close().unwrap().transaction(Some(NamespaceId(namespace)));
+            assert_eq!(transaction.unwrap().watches[0].group, group);
+        }
     }
 }

@@ -4,7 +4,7 @@
 use super::*;
 use crate::router::split::group_of;
 use crate::router::tests::{command, leaderless, session};
-use crate::server::Backend;
+use crate::server::{Backend, FOREIGN_GROUP};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch, WatchStart};
 use flotilla_topology::api::{GroupInfo, LeaderHint, NamespaceSpec, NodeAddresses, NodeInfo};
@@ -135,6 +135,17 @@ async fn a_watch_from_before_the_swap_makes_exec_answer_nil() {
         let exec = Transaction { watches, then: vec![command("INCR a")], ..Transaction::default() };
         assert_after_swap(|it| it.transact(session(), exec.clone()), Reply::NullArray).await;
         assert_eq!(router_at(without_staging()).transact(session(), exec).await, Reply::NullArray);
+    }
+}
+
+#[tokio::test]
+async fn a_watch_from_another_namespace_is_refused_even_after_a_split() {
+    let since = WatchStart { term: 1, run: 1, change: 0, end_ms: 0 };
+    let watch = |group| Watch { group, key: Bytes::from("a"), since };
+    for watches in [vec![watch(FOREIGN_GROUP)], vec![watch(PARENT), watch(FOREIGN_GROUP)]] {
+        let exec = Transaction { watches, then: vec![command("INCR a")], ..Transaction::default() };
+        let reply = router_at(without_staging()).transact(session(), exec).await;
+        assert!(matches!(reply, Reply::Error(line) if line.starts_with(b"CROSSSLOT a watched")));
     }
 }
 

@@ -104,9 +104,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         for (index, command) in closed.scripts() {
             closed.prepared(index, scripting::prepare(self.session, command).await);
         }
-        let reply = match closed.transaction() {
+        let view = self.session.view();
+        let reply = match closed.transaction(view.as_ref().ok().map(|view| view.namespace)) {
             None => Reply::Array(Vec::new()),
-            Some(transaction) => match self.session.view() {
+            Some(transaction) => match view {
                 Ok(view) => self.transact(view, transaction, changes_session).await,
                 Err(reply) => reply,
             },
