@@ -341,8 +341,15 @@ async fn earlier_namesake(
     loop {
         let group = first_group(earlier)?;
         earlier = catalog.bases.iter().rfind(|it| first_group(it).is_some_and(|it| it < group))?;
-        if !earlier.has_namespace(store, namespace.id).await {
-            break;
+        match earlier.has_namespace(store, namespace.id).await {
+            Ok(true) => {}
+            Ok(false) => break,
+            Err(error) => {
+                return Some(format!(
+                    "namespace `{name}` may have been dropped and created again, but an earlier \
+                     base cannot be read: {error}"
+                ));
+            }
         }
     }
     let end = format_time(*catalog.ends_of(earlier).get(name)?);

@@ -166,10 +166,9 @@ impl Base {
         store.folder(&format!("bases/{id:016x}"))
     }
 
-    /// Whether its manifest is readable and lists a namespace. Chains know only names.
-    pub(crate) async fn has_namespace(&self, store: &Store, id: NamespaceId) -> bool {
-        let manifest = self.manifest(store).await;
-        manifest.is_ok_and(|manifest| manifest.namespaces.iter().any(|it| it.id == id))
+    /// Whether its manifest lists a namespace. Chains know only names.
+    pub(crate) async fn has_namespace(&self, store: &Store, id: NamespaceId) -> Result<bool> {
+        Ok(self.manifest(store).await?.namespaces.iter().any(|it| it.id == id))
     }
 
     /// Reads its manifest.

@@ -234,11 +234,6 @@ impl Writer<'_> {
                 wanted.remove(&chain.group);
                 continue;
             }
-            if let Some(parent) = splits::parent_before_swap(map, &chain) {
-                wanted.remove(&parent);
-                is_whole = false;
-                continue;
-            }
             let children =
                 Vec::from_iter(lineage::successors(map, chain.group).iter().map(|it| it.id));
             if children.iter().any(|child| wanted.contains_key(child)) {

@@ -25,7 +25,7 @@ use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_topology::api::{
     ClusterMap, FailoverPolicy, GroupInfo, NamespaceInfo, PdRequest, PdResponse, Status,
 };
-use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
+use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId};
 use flotilla_topology::regions::{
     Answer::Warn, AtRisk, Condition, Defect, History, Question, Regions,
 };
@@ -93,6 +93,12 @@ fn decode(answer: &Bytes) -> Result<Answer> {
         Answer::Refused(reason) => Err(Error::Refused(reason)),
         answer => Ok(answer),
     }
+}
+
+/// Whether an answer is older than the known map. Epochs order only requests that overlap, because
+/// a recovered PD or a restarted standalone node may continue from a lower one.
+fn is_overtaken((asked, epoch): (Instant, Epoch), (arrived, known): (Instant, Epoch)) -> bool {
+    asked <= arrived && epoch < known
 }
 
 impl Route {
@@ -222,6 +228,7 @@ impl Cluster {
     /// Fetches the map again. The error is a refusal only if another cluster has taken the place
     /// of this one, and its map is then not adopted.
     pub(crate) async fn confirm(&self) -> Result<()> {
+        let asked = Instant::now();
         let (map, status) = match tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
             Ok(fetched) => fetched.map_err(|error| Error::Unreachable(error.to_string()))?,
             Err(_) => return Err(Error::Unreachable("the map did not arrive in time".to_owned())),
@@ -238,10 +245,18 @@ impl Cluster {
         } else if continues.is_none() && !directories.is_empty() {
             return Err(Error::Unreachable("PD knows no node yet".to_owned()));
         }
-        *self.map.lock() = Arc::new(map);
-        *self.status.lock() = status;
-        *self.fetched.lock() = Instant::now();
+        self.adopt(asked, map, status);
         Ok(())
+    }
+
+    /// Stores the answer to a request from the time `asked`, unless a newer one has overtaken it.
+    fn adopt(&self, asked: Instant, map: ClusterMap, status: Option<Status>) {
+        let mut fetched = self.fetched.lock();
+        if !is_overtaken((asked, map.epoch), (*fetched, self.map().epoch)) {
+            *self.map.lock() = Arc::new(map);
+            *self.status.lock() = status;
+            *fetched = Instant::now();
+        }
     }
 
     /// As [`Cluster::confirm`], for work that goes on while PD is down.
@@ -280,8 +295,9 @@ impl Cluster {
     /// Has PD make a change, and fetches the map that has it.
     pub(crate) async fn change(&self, request: PdRequest) -> Result<PdResponse> {
         let response = self.ask_pd(request).await?;
-        let (map, _) = self.route.fetch_map().await?;
-        *self.map.lock() = Arc::new(map);
+        let asked = Instant::now();
+        let (map, status) = self.route.fetch_map().await?;
+        self.adopt(asked, map, status);
         Ok(response)
     }
 
@@ -395,4 +411,18 @@ pub fn select<'m>(map: &'m ClusterMap, names: &[String]) -> Result<Vec<&'m Names
     }
     let wanted = |it: &&NamespaceInfo| names.is_empty() || names.contains(&it.spec.name);
     Ok(map.served_namespaces().filter(wanted).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Duration, Epoch, Instant, is_overtaken};
+
+    #[test]
+    fn a_lower_epoch_is_adopted_only_if_it_was_requested_after_the_known_map_arrived() {
+        let (before, second) = (Instant::now(), Duration::from_secs(1));
+        let known = (before + second, Epoch(5));
+        assert!(is_overtaken((before, Epoch(4)), known));
+        assert!(!is_overtaken((before, Epoch(5)), known));
+        assert!(!is_overtaken((before + second * 2, Epoch(4)), known));
+    }
 }

@@ -5,19 +5,7 @@ use crate::archive::catalog::{Chain, ChainState};
 use crate::lineage;
 use crate::log::GROUP_TIMEOUT;
 use flotilla_base::clock::wall_ms;
-use flotilla_topology::api::{ClusterMap, SplitRole};
-use flotilla_topology::ids::GroupId;
-
-/// The parent of a chain's group, if the map is from before a swap that the archive has followed.
-/// An answer of PD may arrive after a newer one, and must not end the chain.
-pub(super) fn parent_before_swap(map: &ClusterMap, chain: &Chain) -> Option<GroupId> {
-    let child = map.group(chain.group)?;
-    if map.split_order(child.namespace).role != SplitRole::Staged {
-        return None;
-    }
-    let target = map.owner_of(child).filter(|it| it.spec.name == chain.namespace)?;
-    map.groups_of(target.id).find(|it| it.slots.intersects(&child.slots)).map(|it| it.id)
-}
+use flotilla_topology::api::ClusterMap;
 
 impl Writer<'_> {
     /// Moves from a parent whose whole log is stored to its children. Returns whether its chain
@@ -44,15 +32,24 @@ impl Writer<'_> {
     }
 
     /// How the chain of a group ends that is not archived any more. It breaks if its namespace
-    /// lives on, because the archive had no hold that kept the parent of a split.
+    /// may live on, because the archive had no hold that kept the parent of a split.
     pub(super) async fn ending_of(&self, map: &ClusterMap, chain: &Chain) -> ChainState {
         let catalog = &self.catalog;
         if map.group(chain.group).is_none()
             && let Some(live) = map.namespace_named(&chain.namespace)
             && let Some(base) = catalog.bases.iter().rfind(|it| catalog.continues(it, chain))
-            && base.has_namespace(self.store, live.id).await
         {
-            return ChainState::Broken;
+            return match base.has_namespace(self.store, live.id).await {
+                Ok(false) => ChainState::Dropped,
+                Ok(true) => ChainState::Broken,
+                Err(error) => {
+                    tracing::error!(
+                        %error, namespace = chain.namespace,
+                        "cannot tell whether the namespace was split or dropped: recording a gap"
+                    );
+                    ChainState::Broken
+                }
+            };
         }
         ChainState::Dropped
     }
