@@ -37,6 +37,7 @@ PACKAGED_TESTS := million costs_at_most as_fast_as install::playbooks::
 BUILD_ARGS ?=
 TEST_ARGS ?=
 DEMO_ARGS ?=
+DRILL_ARGS ?=
 BENCH_ARGS ?= --rounds 3 --scripts --sections all --setups pair,one-node,backlog,large,mesh
 MINUTES ?= 30
 SEED ?=
@@ -147,8 +148,8 @@ chaos: $(LAB_BUILD) ## injects faults into two clusters for MINUTES, from SEED
 hunt: $(LAB_BUILD) ## does the same with three clusters of two syncers each
 	@$(LAB_BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
 
-drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies
-	@$(LAB_BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1)
+drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies (DRILL_ARGS=--splits)
+	@$(LAB_BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1) $(DRILL_ARGS)
 
 split: $(LAB_BUILD) ## kills the command, leaders and PD in every state of a split for MINUTES, from SEED
 	@$(LAB_BINARY) chaos --scenario split --minutes $(MINUTES) $(if $(SEED),--seed $(SEED))
@@ -190,6 +191,8 @@ large: $(LAB_BUILD) ## builds, queries and deletes a set, hash, sorted set and l
 simulate: $(LAB_BUILD) ## runs SEEDS histories in the deterministic simulator
 	@$(LAB_BINARY) simulate --seeds $(SEEDS) --first $(or $(SEED),1)
 	@$(LAB_BINARY) simulate --home --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(LAB_BINARY) simulate --split --seeds $(SEEDS) --first $(or $(SEED),1)
+	@$(LAB_BINARY) simulate --split --home --seeds $(SEEDS) --first $(or $(SEED),1)
 	@$(LAB_BINARY) simulate --auto --seeds $(SEEDS) --first $(or $(SEED),1)
 
 calibrate: $(LAB_BUILD) ## injects one bug at a time, and counts the histories needed to find it

@@ -35,6 +35,7 @@ use flotilla_group::sync::full::export_request::SourceRequest;
 use flotilla_group::sync::full::import_request::StateRequest;
 use flotilla_group::sync::home::notice::NoticeRequest;
 use flotilla_group::sync::rollback_detection::HistoryRequest;
+use flotilla_group::sync::succession::Succession;
 use flotilla_group::sync::{cursor, enable};
 use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
 use flotilla_raft::RaftGroups;
@@ -255,7 +256,7 @@ impl NodeService {
         let request = CursorsRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            if group.barrier().await.is_err() {
+            if !has_link_state(&group).await {
                 return Ok(group.not_leader::<Vec<LogId>>().encode());
             }
             let cursors = cursor::read_all(&group.rows()).map_err(|e| unreadable(&e))?;
@@ -290,7 +291,7 @@ impl NodeService {
         let request = SeedRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            if group.barrier().await.is_err() {
+            if !has_link_state(&group).await {
                 return Ok(group.not_leader::<Seed>().encode());
             }
             let synced = group.synced();
@@ -300,8 +301,19 @@ impl NodeService {
             }
             let floors = group.link_floors().map_err(|e| unreadable(&e))?;
             let synced = group.shippable().map_err(|e| unreadable(&e))?;
-            let seed = enable::seed(floors, group.raft.status().purged, synced);
-            Ok(SeedAnswer::Done(seed).encode())
+            let seed = enable::seed_of(&group.rows(), floors, group.raft.status().purged, synced);
+            Ok(SeedAnswer::Done(seed.map_err(|e| unreadable(&e))?).encode())
+        }))
+    }
+
+    fn succession(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = SeedRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            if !has_link_state(&group).await {
+                return Ok(group.not_leader::<Option<Succession>>().encode());
+            }
+            Ok(Answer::Done(group.succession().map_err(|e| unreadable(&e))?).encode())
         }))
     }
 
@@ -309,7 +321,7 @@ impl NodeService {
         let request = SeedRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
-            if group.barrier().await.is_err() {
+            if !has_link_state(&group).await {
                 return Ok(group.not_leader::<Vec<AuditCheckpoint>>().encode());
             }
             let all = AuditCheckpoint::read_all(&group.rows()).map_err(|e| unreadable(&e))?;
@@ -320,6 +332,10 @@ impl NodeService {
     fn history(&self, from: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = HistoryRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
+        // A syncer with an older map would take what peers know of the children for a rollback.
+        if self.routes.is_retired_parent(&group) {
+            return Ok(retry(&group));
+        }
         Ok(Box::pin(async move {
             let history = match (from, request.peer) {
                 (Role::Syncer, None) => group.poll_history().await,
@@ -372,6 +388,9 @@ impl NodeService {
             | SourceRequest::CompareKeys { group, .. } => Some(self.group(*group)?),
             _ => None,
         };
+        if let Some(staged) = group.as_deref().filter(|group| group.is_staged()) {
+            return Ok(retry(staged));
+        }
         let compared = group.clone().filter(|_| !matches!(request, SourceRequest::Cut { .. }));
         Ok(read_blocking(compared, move || match (&request, &group) {
             (SourceRequest::Cut { after, keep, peer, mesh, .. }, Some(group)) => {
@@ -401,6 +420,14 @@ impl NodeService {
     fn digest(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let call = DigestCall::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(call.group())?;
+        let must_wait = match call {
+            DigestCall::Look(_) => group.is_closed_by_split(),
+            DigestCall::Slots(_) | DigestCall::Keys(_) => group.is_staged(),
+            DigestCall::Replica(_) => false,
+        };
+        if must_wait {
+            return Ok(retry(&group));
+        }
         Ok(Box::pin(async move {
             let answer: Answer<DigestAnswer> = match &call {
                 DigestCall::Slots(request) => group.digest(request).await,
@@ -423,6 +450,16 @@ impl NodeService {
 
 type Pending = futures::future::BoxFuture<'static, Result<Bytes, RpcRefused>>;
 
+/// Passes a read barrier. False unless this replica leads, and in a child that has not opened.
+async fn has_link_state(group: &Group) -> bool {
+    group.barrier().await.is_ok() && !group.is_staged()
+}
+
+/// Has the caller ask again, whichever type of [`Answer`] it expects.
+fn retry(group: &Group) -> Pending {
+    Box::pin(std::future::ready(Ok(group.not_leader::<()>().encode())))
+}
+
 /// Answers a request of a full sync on a thread that may block, after a read barrier of this group.
 fn read_blocking<T: WireValue + Send + 'static>(
     barrier: Option<Arc<Group>>,
@@ -430,7 +467,7 @@ fn read_blocking<T: WireValue + Send + 'static>(
 ) -> Pending {
     Box::pin(async move {
         if let Some(group) = barrier
-            && group.barrier().await.is_err()
+            && !has_link_state(&group).await
         {
             return Ok(group.not_leader::<T>().encode());
         }

@@ -86,7 +86,8 @@ impl Versions {
         for ((_, name), caller) in known.iter().filter(|((role, _), _)| *role == Role::Node) {
             parts.extend(caller.checkpoints.iter().map(|part| (name.as_str(), part)));
         }
-        facts.rewind_checkpoints = RewindCheckpoint::combine(&status.map, &parts);
+        facts.rewind_checkpoints =
+            RewindCheckpoint::combine_across_splits(&status.map, &facts.former_groups, &parts);
         if let Some(health) = &mut status.health {
             let all = facts.rewind_checkpoints.iter();
             health.notices.extend(all.map(|it| checkpoints::notice(&status.map.name, it)));

@@ -9,7 +9,7 @@
 //!
 //! Earlier releases report no history. With them only the cursors are checked.
 
-use crate::inbound::owners;
+use crate::inbound::with_owners;
 use crate::link::LinkError;
 use crate::link::accept::AskedHistories;
 use crate::link::dial::Link;
@@ -23,6 +23,7 @@ use flotilla_topology::api::LinkReason;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Action;
+use flotilla_topology::slot::SlotRange;
 use futures::future::try_join_all;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -176,24 +177,26 @@ async fn remote(link: &Link, route: &Route) -> Result<Vec<History>, Blocked> {
 /// Answers a peer's request, unless it gives up first. Groups of an earlier release are left out.
 pub async fn serve(asked: AskedHistories, leaders: Leaders, map: MapWatch) {
     let AskedHistories { by, namespace, slots, mut wire } = asked;
-    let targets = match owners(&map, &namespace, slots) {
-        Ok(targets) => targets,
-        Err(reason) => return wire.close_with(Message::Refused { reason }),
-    };
-    let all = async {
-        loop {
-            let each = targets.iter().map(|(group, _)| local(&leaders, *group, Some(by)));
-            match try_join_all(each).await {
-                Ok(all) => return all.into_iter().flatten().collect(),
-                Err(_) => tokio::time::sleep(crate::local::RETRY_LAST).await,
-            }
-        }
-    };
+    let all = with_owners(&map, &namespace, slots, |groups| histories(&leaders, groups, by));
     let all = tokio::select! {
         all = all => all,
         _ = wire.next() => return,
     };
-    wire.close_with(Message::Histories(all));
+    wire.close_with(all.map_or_else(|reason| Message::Refused { reason }, Message::Histories));
+}
+
+async fn histories(
+    leaders: &Leaders,
+    groups: Vec<(GroupId, SlotRange)>,
+    peer: ClusterId,
+) -> Vec<History> {
+    loop {
+        let each = groups.iter().map(|(group, _)| local(leaders, *group, Some(peer)));
+        match try_join_all(each).await {
+            Ok(all) => return all.into_iter().flatten().collect(),
+            Err(_) => tokio::time::sleep(crate::local::RETRY_LAST).await,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -202,7 +205,6 @@ mod tests {
     use flotilla_group::sync::full::import_request::SourceWatermark;
     use flotilla_group::sync::rollback_detection::Gap;
     use flotilla_topology::ids::Origin;
-    use flotilla_topology::slot::SlotRange;
     use flotilla_topology::stamp::{Hlc, Stamp};
 
     /// Group 1 of a cluster that started cold at 500, and has the other cluster up to `heard`.

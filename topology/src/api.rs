@@ -29,7 +29,9 @@ mod users;
 
 pub use archives::{ArchiveStatus, LockedKey};
 pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
-pub use checkpoints::{KeptGroup, NodeCheckpoint, RewindCheckpoint, RewindStart, RewoundNamespace};
+pub use checkpoints::{
+    FormerGroups, KeptGroup, NodeCheckpoint, RewindCheckpoint, RewindStart, RewoundNamespace,
+};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,
 };

@@ -73,7 +73,9 @@ pub async fn take(
     (store, id): (&Store, u64),
     report: Report<'_>,
 ) -> Result<Vec<Error>> {
-    let (map, incarnation) = (cluster.map(), checkpoint.incarnation);
+    let former = cluster.recent_status().map(|it| it.facts.former_groups).unwrap_or_default();
+    let incarnation = checkpoint.incarnation;
+    let map = cluster.map().before_rewind(incarnation, &former);
     let names = Vec::from_iter(checkpoint.namespaces.iter().map(|it| it.name.clone()));
     let chosen = cluster::select(&map, &names)?;
     let groups = Vec::from_iter(chosen.iter().flat_map(|info| cluster::groups_of(&map, info)));

@@ -12,6 +12,9 @@ pub enum Error {
     /// The cluster did not answer in time. The command can be repeated.
     #[error("{0}")]
     Unreachable(String),
+    /// A wait has reached the limit that the operator has set. The command can be repeated.
+    #[error("{0}")]
+    TimedOut(String),
     /// The state of the cluster or of the location does not allow it.
     #[error("{0}")]
     Refused(String),
@@ -38,6 +41,7 @@ impl Error {
         match self {
             Error::Usage(line) => Error::Usage(text(line)),
             Error::Unreachable(line) => Error::Unreachable(text(line)),
+            Error::TimedOut(line) => Error::TimedOut(text(line)),
             Error::Refused(line) => Error::Refused(text(line)),
             Error::Incomplete(line) => Error::Incomplete(text(line)),
             Error::Storage(line) => Error::Storage(text(line)),

@@ -15,7 +15,7 @@ use futures::{StreamExt, stream};
 use std::time::{Duration, Instant};
 
 /// The pause before a child that has not opened is asked again.
-const OPENING_PAUSE: Duration = Duration::from_millis(50);
+const OPENING_PAUSE: Duration = Duration::from_millis(10);
 
 /// A group that continues some slots of a parent.
 #[derive(Debug, Clone, Copy)]
@@ -38,12 +38,18 @@ pub(crate) fn successors(map: &ClusterMap, parent: GroupId) -> Vec<&GroupInfo> {
     groups
 }
 
-/// The state of a group, once it is not staged. A child gets its inherited holds when it opens.
-async fn inspect(cluster: &Cluster, group: GroupId, timeout: Duration) -> Result<SplitState> {
+/// The state of a group, once it is not staged or cannot open without a refill.
+pub(crate) async fn await_open(
+    cluster: &Cluster,
+    group: GroupId,
+    timeout: Duration,
+) -> Result<SplitState> {
     let began = Instant::now();
     loop {
         match cluster.step(group, Step::Split(SplitStep::Inspect), timeout).await? {
-            Answer::Split(state) if state.gate != SplitGate::Staged => return Ok(state),
+            Answer::Split(state) if state.gate != SplitGate::Staged || state.needs_refill => {
+                return Ok(state);
+            }
             Answer::Split(_) if began.elapsed() < timeout => {
                 tokio::time::sleep(OPENING_PAUSE).await;
             }
@@ -64,12 +70,20 @@ pub async fn children(
 ) -> Result<Option<Vec<Child>>> {
     let split = map.group(parent).and_then(|it| map.namespace(it.namespace)?.options.split);
     let attempt = split.ok_or_else(unexpected)?.attempt;
-    if inspect(cluster, parent, timeout).await?.gate != SplitGate::Frozen(attempt) {
+    if await_open(cluster, parent, timeout).await?.gate != SplitGate::Frozen(attempt) {
         return Ok(None);
     }
     let mut children = Vec::new();
     for info in successors(map, parent) {
-        let lineage = inspect(cluster, info.id, timeout).await?.lineage;
+        let SplitState { lineage, needs_refill, .. } =
+            await_open(cluster, info.id, timeout).await?;
+        // This is no gap: the child gets its start and its inherited holds when it opens.
+        if needs_refill {
+            return Err(Error::Unreachable(format!(
+                "the new group {} lacks rows: repeat `flotilla namespace split`",
+                info.id
+            )));
+        }
         let Some(lineage) = lineage.filter(|it| it.parent == parent) else { return Ok(None) };
         children.push(Child { group: info.id, slots: info.slots, start: lineage.start });
     }

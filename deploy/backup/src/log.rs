@@ -57,7 +57,7 @@ pub struct Tail {
 /// What [`read`] returns of a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Selection {
-    /// Whether entries keep the operations that a backup leaves out.
+    /// Whether to return what a backup leaves out: other rows, rewinds and rejoins.
     pub(crate) all_ops: bool,
     /// The index of the last entry to read.
     pub(crate) through: u64,
@@ -162,7 +162,7 @@ async fn fetch(
 }
 
 /// Adds the next record of the log to a tail, by the same sequence guard as a replica. Returns
-/// false, and does not move the tail, if the group is refilled from there on.
+/// false, and does not move the tail, if the group is refilled from there on, unless `all_ops`.
 fn take(tail: &mut Tail, record: &Record, all_ops: bool) -> std::result::Result<bool, DecodeError> {
     let Tail { end, entries, bytes, restoring, .. } = tail;
     *bytes += record.bytes();
@@ -173,7 +173,7 @@ fn take(tail: &mut Tail, record: &Record, all_ops: bool) -> std::result::Result<
             let mut entry = Entry::decode(&record.payload)?;
             let guard = end.guard;
             if end.guard.admit(record.id.term, entry.header.evaluation) {
-                if refills(&entry) {
+                if !all_ops && refills(&entry) {
                     end.guard = guard;
                     return Ok(false);
                 }
@@ -362,6 +362,32 @@ impl Warnings {
 mod tests {
     use super::*;
     use flotilla_group::testing::Solo;
+
+    #[test]
+    fn a_rewind_is_a_gap_for_an_archive_but_a_split_replays_it() {
+        let mut solo = Solo::new(false);
+        solo.line("SET a 1");
+        let (mut entry, merges) = (solo.log[0].clone(), keys::of_kind(keys::MERGE));
+        // Version 1 of the row, with incarnation 2 and no full sync to wait for.
+        let mut row = flotilla_base::codec::Encoder::new();
+        row.put_u8(1);
+        row.put_u32(2);
+        row.put_varint(0);
+        row.seal(0);
+        let value = row.into_bytes();
+        entry.ops = vec![
+            RowOp::DeleteRange { from: merges.start, to: merges.end },
+            RowOp::Put { key: keys::single(keys::LIFE), value, parts: 0 },
+        ];
+        let id = LogId { term: 1, index: 2 };
+        let record = Record { id, kind: RecordKind::Normal, payload: entry.encode() };
+        for all_ops in [false, true] {
+            let mut tail = Tail::default();
+            tail.end.guard.blank(1);
+            assert_eq!(take(&mut tail, &record, all_ops), Ok(all_ops));
+            assert_eq!(tail.entries.first().map(|it| &it.1.ops), all_ops.then_some(&entry.ops));
+        }
+    }
 
     #[test]
     fn only_entries_that_took_effect_on_saved_rows_are_archived() {

@@ -77,7 +77,9 @@ impl Hints {
             matches!(words[..], [first, second, ..]
                 if first == *subcommand && operations.contains(&second))
         };
-        let here = CHANGE_ONE.iter().any(is) && !ELSEWHERE.iter().any(|it| after.starts_with(it));
+        let here = CHANGE_ONE.iter().any(is)
+            && !words.contains(&"--all-clusters")
+            && !ELSEWHERE.iter().any(|it| after.starts_with(it));
         let reads_state = words.first().is_some_and(|first| READ_STATE.contains(first));
         let wanted = [("--cluster", &self.cluster, here), ("--state", &self.state, reads_state)];
         let missing =

@@ -176,8 +176,8 @@ pub struct RejoinArgs {
 }
 
 /// With `--json`, standard output has only the result.
-struct Terminal {
-    json: bool,
+pub struct Terminal {
+    pub json: bool,
 }
 
 impl Output for Terminal {
@@ -225,9 +225,9 @@ impl From<Checks> for switchover::Checks {
 }
 
 /// Moves the selected namespaces to `target`, after their definitions.
-async fn switch(
+pub async fn switch(
     clusters: &Clusters,
-    (target, checks, deadline): (ClusterId, Checks, Instant),
+    (target, checks, deadline): (ClusterId, impl Into<switchover::Checks>, Instant),
     select: impl Fn(&Snapshot) -> anyhow::Result<Vec<String>>,
     report: &mut Report,
 ) -> anyhow::Result<()> {

@@ -56,8 +56,8 @@ enum Command {
     /// Change the replica count, the placement or the size limit of a namespace. Returns when its
     /// groups match.
     Alter(AlterArgs),
-    /// Give an unsynced namespace more partitions while it serves. Cannot be undone. Without --yes,
-    /// only prints the plan.
+    /// Give a namespace more partitions while it serves. Cannot be undone. Without --yes, only
+    /// prints the plan.
     ///
     /// It copies the data to new groups, pauses the namespace's clients for about a second, and
     /// returns when the new groups serve. Repeat it to resume.

@@ -1,5 +1,8 @@
 //! `flotilla namespace split`, and how `namespace list` and `status` show a split.
 
+mod all_clusters;
+mod plan;
+
 use crate::admin::backup::access;
 use crate::admin::hints::Hints;
 use crate::admin::pds::{self, Operator};
@@ -11,11 +14,11 @@ use flotilla_backup::cluster::Cluster;
 use flotilla_backup::split::{Event, Finished, Splitter};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, SplitProgress, SplitRequest};
 use flotilla_topology::policy::SplitPhase;
-use flotilla_topology::units::format_size;
+use flotilla_topology::units::{format_size, parse_duration};
 use serde_json::json;
 use std::cell::RefCell;
 use std::process::ExitCode;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 #[derive(Debug, Args)]
 pub struct SplitArgs {
@@ -34,6 +37,17 @@ pub struct SplitArgs {
     /// Delete the new groups of an unfinished split. Needs no --yes.
     #[arg(long)]
     cancel: bool,
+    /// Split it in every cluster of the state file, one after the other. A home moves to a standby
+    /// while its cluster is split, and then returns.
+    #[arg(long, conflicts_with_all = ["cluster", "pd_rpc"])]
+    all_clusters: bool,
+    /// With --all-clusters, exit with 6 before each copy and name its cluster, so that you can split
+    /// that cluster from a machine in its region.
+    #[arg(long, requires = "all_clusters")]
+    no_copy: bool,
+    /// Give up after waiting this long for a link, a peer or a switchover. The copy has no limit.
+    #[arg(long, value_parser = parse_duration, default_value = "600s")]
+    timeout: Duration,
     /// Print the result as JSON.
     #[arg(long)]
     json: bool,
@@ -43,6 +57,9 @@ pub struct SplitArgs {
 
 /// Runs `flotilla namespace split`.
 pub fn run(args: &SplitArgs) -> anyhow::Result<ExitCode> {
+    if args.all_clusters {
+        return all_clusters::run(args);
+    }
     let (pds, hints) = args.operator.find(None)?;
     let done = serve::block_on(async {
         let cluster = access::connect(&pds).await?;
@@ -74,9 +91,32 @@ async fn split(
     hints: &Hints,
 ) -> anyhow::Result<()> {
     let (name, began, mut stop) = (&args.name, Instant::now(), Stop::listen()?);
+    let finished = copy(args, cluster, partitions, hints, &mut stop).await?;
+    if args.json {
+        let report = json!({
+            "changed": finished.changed, "dry_run": false,
+            "plan": hints.complete_all(&finished.plan), "partitions": partitions,
+            "bytes": finished.bytes, "duration_ms": began.elapsed().as_millis() as u64,
+            "pause_ms": finished.pause.map(|pause| pause.as_millis() as u64),
+        });
+        println!("{report:#}");
+    } else {
+        println!("{}", summary(name, partitions, &finished, began.elapsed()));
+    }
+    Ok(())
+}
+
+/// Splits the namespace in one cluster, and shows the progress.
+async fn copy(
+    args: &SplitArgs,
+    cluster: &Cluster,
+    partitions: u32,
+    hints: &Hints,
+    stop: &mut Stop,
+) -> anyhow::Result<Finished> {
     let bar: RefCell<Option<Progress>> = RefCell::default();
     let notify = |event: Event<'_>| match event {
-        Event::Started(_) if args.json => {}
+        Event::Started(_) if args.json || args.all_clusters => {}
         Event::Started(lines) => pds::print_plan(&hints.complete_all(lines), true),
         Event::Copied { progress, bytes } => {
             let mut bar = bar.borrow_mut();
@@ -85,10 +125,12 @@ async fn split(
         }
         Event::Delayed(why) => {
             drop(bar.take());
-            eprintln!("{why}");
+            eprintln!("{}", hints.complete(why));
         }
     };
-    let splitter = Splitter::new(cluster, name, partitions, args.force);
+    let splitter = Splitter::new(cluster, &args.name, partitions, args.force)
+        .wait_limit(args.timeout)
+        .all_clusters(args.all_clusters);
     let finished = tokio::select! {
         finished = splitter.run(&notify) => Some(finished),
         _ = stop.asked() => None,
@@ -98,23 +140,20 @@ async fn split(
         stop.leave(splitter.interrupt()).await;
         return Err(access::interrupted(&splitter.advice()));
     };
-    let Finished { changed, plan, bytes, pause, .. } = finished.map_err(access::exit)?;
-    let (took, pause_ms) = (began.elapsed(), pause.map(|pause| pause.as_millis() as u64));
+    finished.map_err(access::exit)
+}
+
+fn summary(name: &str, partitions: u32, finished: &Finished, took: Duration) -> String {
     let result = format!("`{name}` has {}", counted(partitions as usize, "partition"));
-    if args.json {
-        let report = json!({
-            "changed": changed, "dry_run": false, "plan": hints.complete_all(&plan),
-            "partitions": partitions, "bytes": bytes, "duration_ms": took.as_millis() as u64,
-            "pause_ms": pause_ms,
-        });
-        println!("{report:#}");
-    } else if let Some(pause_ms) = pause_ms {
-        let (size, seconds) = (format_size(bytes), took.as_secs_f64());
-        println!("{result}: copied {size} in {seconds:.1} s, and paused clients for {pause_ms} ms");
-    } else {
-        println!("{result}, and every group serves");
+    match finished.pause {
+        Some(pause) => format!(
+            "{result}: copied {} in {:.1} s, and paused clients for {} ms",
+            format_size(finished.bytes),
+            took.as_secs_f64(),
+            pause.as_millis()
+        ),
+        None => format!("{result}, and every group serves"),
     }
-    Ok(())
 }
 
 fn detail(progress: SplitProgress, bytes: u64) -> String {

@@ -83,6 +83,15 @@ impl Operator {
             let certificate = TlsFiles { ca: ca.clone(), cert: cert.clone(), key: key.clone() };
             return Ok((Pds { addresses: self.pd_rpc.clone(), certificate }, Hints::default()));
         }
+        self.find_in_file(self.cluster.as_deref(), peer)
+    }
+
+    /// The same for a cluster of the state file, whatever `--cluster` says.
+    pub fn find_in_file(
+        &self,
+        name: Option<&str>,
+        peer: Option<&str>,
+    ) -> anyhow::Result<(Pds, Hints)> {
         let Some(file) = StateFile::chosen(self.state.as_ref()) else {
             return Err(Exit::usage(
                 "no PD specified: pass --state FILE, set FLOTILLA_STATE, or pass --pd-rpc with \
@@ -91,7 +100,7 @@ impl Operator {
         };
         let file = StateFile::load(&file)?;
         let clusters = clusters_in(&file);
-        let cluster = clusters.choose(self.cluster.as_deref(), peer)?;
+        let cluster = clusters.choose(name, peer)?;
         Ok((cluster.to_pds()?, Hints::new(self.state.as_ref(), &file, &cluster.name)))
     }
 }

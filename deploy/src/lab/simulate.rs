@@ -3,10 +3,11 @@
 
 use crate::exit;
 use clap::Args;
-use flotilla_base::flaws::Flaw;
+use flotilla_base::flaws::{Flaw, with_trusted_successions};
 use flotilla_failover::simulate as failover;
-use flotilla_syncer::simulate::{self, calibrate, homes};
+use flotilla_syncer::simulate::{self, calibrate, homes, splits};
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
@@ -29,8 +30,12 @@ pub struct SimulateArgs {
     /// Simulate a home namespace in three clusters: switchovers, failovers and failbacks.
     #[arg(long, conflicts_with = "calibrate")]
     home: bool,
+    /// Also split the groups of clusters, and print how many swaps, successions and fallback full
+    /// syncs occurred.
+    #[arg(long)]
+    split: bool,
     /// Simulate automatic failover: voters, leases and --wait-regions, with faults in time.
-    #[arg(long, conflicts_with_all = ["home", "only"])]
+    #[arg(long, conflicts_with_all = ["home", "only", "split"])]
     auto: bool,
     /// Inject each bug in turn, and print how many histories it took to detect it.
     #[arg(long)]
@@ -43,20 +48,46 @@ pub struct SimulateArgs {
     trace: bool,
 }
 
+/// A bug that `--flaw` can inject.
+#[derive(Clone, Copy)]
+enum Bug {
+    Flaw(Flaw),
+    /// The bug of `--split`.
+    SuccessionsTrusted,
+}
+
+impl Bug {
+    fn name(self) -> String {
+        match self {
+            Bug::Flaw(flaw) => format!("{flaw:?}"),
+            Bug::SuccessionsTrusted => "SuccessionsTrusted".to_owned(),
+        }
+    }
+}
+
+/// Runs a history with a bug. The history itself injects the flaw that it is given.
+fn with_bug<T>(bug: Option<Bug>, history: impl FnOnce(Option<Flaw>) -> T) -> T {
+    match bug {
+        None => history(None),
+        Some(Bug::Flaw(flaw)) => history(Some(flaw)),
+        Some(Bug::SuccessionsTrusted) => with_trusted_successions(|| history(None)),
+    }
+}
+
 /// Runs `flotilla simulate`.
 pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
-    let flaw = args.flaw.as_deref().map(|name| flaw_named(name, flaws(&args))).transpose()?;
+    let bug = args.flaw.as_deref().map(|name| bug_named(name, &bugs(&args))).transpose()?;
     if args.trace && args.auto {
-        let (log, end) = failover::run(args.first, flaw);
+        let (log, end) = with_bug(bug, |flaw| failover::run(args.first, flaw));
         println!("{}\n{end:?}", log.join("\n"));
         return Ok(code(end.is_ok()));
     }
     if args.trace {
-        let (story, end) = if args.home {
-            homes::trace(args.first, flaw)
-        } else {
-            simulate::trace(args.first, flaw)
-        };
+        let (story, end) = with_bug(bug, |flaw| match (args.split, args.home) {
+            (true, _) => splits::trace(args.first, args.home),
+            (false, true) => homes::trace(args.first, flaw),
+            (false, false) => simulate::trace(args.first, flaw),
+        });
         println!("{}", story.join("\n"));
         println!("{end:?}");
         return Ok(code(end.is_ok()));
@@ -64,8 +95,11 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     if args.calibrate {
         return Ok(calibrated(&args));
     }
-    let (done, broken) = search(&args, flaw);
+    let (done, broken, tally) = search(&args, bug);
     println!("{done} histories from seed {}", args.first);
+    if args.split {
+        println!("{tally}");
+    }
     let Some((seed, broken)) = broken else { return Ok(ExitCode::SUCCESS) };
     println!("seed {seed}: {}: {}", broken.invariant, broken.what);
     let home = if args.home {
@@ -75,7 +109,8 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     } else {
         ""
     };
-    println!("for the event log, run: flotilla simulate{home} --trace --first {seed}");
+    let split = if args.split { " --split" } else { "" };
+    println!("for the event log, run: flotilla simulate{home}{split} --trace --first {seed}");
     Ok(ExitCode::from(exit::FAILED))
 }
 
@@ -83,22 +118,29 @@ fn code(passed: bool) -> ExitCode {
     if passed { ExitCode::SUCCESS } else { ExitCode::from(exit::FAILED) }
 }
 
-fn flaws(args: &SimulateArgs) -> &'static [Flaw] {
-    if args.auto { failover::FLAWS } else { calibrate::FLAWS }
+fn bugs(args: &SimulateArgs) -> Vec<Bug> {
+    if args.split {
+        return vec![Bug::SuccessionsTrusted];
+    }
+    let flaws = if args.auto { failover::FLAWS } else { calibrate::FLAWS };
+    flaws.iter().copied().map(Bug::Flaw).collect()
 }
 
-fn flaw_named(name: &str, flaws: &[Flaw]) -> anyhow::Result<Flaw> {
-    let found = flaws.iter().find(|flaw| format!("{flaw:?}") == name);
-    found.copied().ok_or_else(|| {
-        let names: Vec<String> = flaws.iter().map(|flaw| format!("{flaw:?}")).collect();
+fn bug_named(name: &str, bugs: &[Bug]) -> anyhow::Result<Bug> {
+    bugs.iter().copied().find(|bug| bug.name() == name).ok_or_else(|| {
+        let names: Vec<String> = bugs.iter().map(|bug| bug.name()).collect();
         exit::Exit::usage(format!("unknown --flaw `{name}`; valid names: {}", names.join(", ")))
     })
 }
 
-/// Runs the histories on all cores; how many ran, and the first that went wrong.
-fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulate::Broken)>) {
+/// Runs the histories on all cores; how many ran, the first that went wrong, and their splits.
+fn search(
+    args: &SimulateArgs,
+    bug: Option<Bug>,
+) -> (u64, Option<(u64, simulate::Broken)>, splits::Tally) {
     let (began, lines) = (Instant::now(), AtomicU64::new(0));
-    simulate::first_broken(args.first, args.seeds, |seed| {
+    let total = Mutex::new(splits::Tally::default());
+    let history = |seed: u64, flaw: Option<Flaw>| {
         let due = began.elapsed().as_secs() / TELL_INTERVAL.as_secs();
         if lines.fetch_max(due, Ordering::Relaxed) < due {
             eprintln!("{} histories in {:.0?}", seed - args.first, began.elapsed());
@@ -108,20 +150,28 @@ fn search(args: &SimulateArgs, flaw: Option<Flaw>) -> (u64, Option<(u64, simulat
                 |failover::Violation { invariant, what }| simulate::Broken { invariant, what };
             return failover::run(seed, flaw).1.map(drop).map_err(broken);
         }
+        if args.split {
+            let tally = splits::run(seed, args.home, args.only.as_deref());
+            return tally.map(|tally| *total.lock().expect("adding does not panic") += tally);
+        }
         if args.home {
             return homes::run(seed, flaw, args.only.as_deref()).map(drop);
         }
         simulate::run_only(seed, flaw, args.only.as_deref())
-    })
+    };
+    let (done, broken) = simulate::first_broken(args.first, args.seeds, |seed| {
+        with_bug(bug, |flaw| history(seed, flaw))
+    });
+    (done, broken, total.into_inner().expect("adding does not panic"))
 }
 
 /// Prints the calibration table. Succeeds if every injected bug was found.
 fn calibrated(args: &SimulateArgs) -> ExitCode {
     let mut all = true;
     println!("{:<20} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");
-    for flaw in flaws(args) {
-        let (done, broken) = search(args, Some(*flaw));
-        let name = format!("{flaw:?}");
+    for bug in bugs(args) {
+        let (done, broken, _) = search(args, Some(bug));
+        let name = bug.name();
         match broken {
             Some((seed, broken)) => {
                 println!("{name:<20} {done:>10} {seed:>12}  {}", broken.invariant);

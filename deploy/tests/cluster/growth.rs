@@ -1,9 +1,13 @@
 //! Namespaces get more partitions while they serve.
 
+mod all_clusters;
 mod clients;
 mod command;
 mod followers;
 mod from_peers;
+mod link_cost;
+mod linked;
 mod mixed_slots;
+mod refill;
 mod split;
 mod twins;

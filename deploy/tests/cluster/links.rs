@@ -1,6 +1,6 @@
 //! Linked clusters: shipping, merging, fencing and rejoining.
 
-mod additions;
+pub mod additions;
 pub mod audit;
 mod clock_jump;
 pub mod conflicts;

@@ -1,7 +1,7 @@
 //! The members of one cluster: replication, restarts, scaling and disks.
 
 mod balance;
-mod damage;
+pub mod damage;
 mod disk_placement;
 mod full_disks;
 mod handover;

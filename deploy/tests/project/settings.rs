@@ -15,7 +15,11 @@ const SETTINGS: &[(&str, &str, &[&str])] = &[
     ("topology", "NamespaceInfo", &["spec", "options", "switched"]),
     // The state of a failover and of a failback.
     ("topology", "NamespaceHome", &["namespace", "failed_over_from", "discard"]),
-    ("pd", "NamespaceRecord", &["info", "first_group", "forced_policy"]),
+    (
+        "pd",
+        "NamespaceRecord",
+        &["info", "first_group", "forced_policy", "split_home", "former_groups"],
+    ),
     // The state of the voters, which follow from the new topology.
     ("node/failover", "Policy", &["guard", "since", "first_home", "forced"]),
     ("node/failover", "Guard", &["version", "voters"]),

@@ -170,9 +170,37 @@ pub fn leaves_incomplete_unmarked() -> bool {
         && std::env::var_os("FLOTILLA_FLAW").is_some_and(|name| name == "IncompleteUnmarked")
 }
 
+/// The bit of a bug for which [`Flaw`], a released type, cannot get a variant.
+#[cfg(feature = "lab")]
+const SUCCESSIONS_TRUSTED: u64 = 1 << 63;
+
+/// Whether this thread accepts the succession of a split's child without checking the cursor of its
+/// parent.
+#[cfg(feature = "lab")]
+pub fn trusts_successions() -> bool {
+    PRESENT.get() & SUCCESSIONS_TRUSTED != 0
+}
+
+/// Always false without the feature `lab`.
+#[cfg(not(feature = "lab"))]
+pub const fn trusts_successions() -> bool {
+    false
+}
+
+/// Injects the bug of [`trusts_successions`] on this thread while `run` runs.
+#[cfg(feature = "lab")]
+pub fn with_trusted_successions<T>(run: impl FnOnce() -> T) -> T {
+    with_bits(SUCCESSIONS_TRUSTED, run)
+}
+
 /// Injects a bug on this thread while `run` runs. For simulations only.
 #[cfg(feature = "lab")]
 pub fn with<T>(flaw: Option<Flaw>, run: impl FnOnce() -> T) -> T {
+    with_bits(flaw.map_or(0, |flaw| 1 << flaw as u8), run)
+}
+
+#[cfg(feature = "lab")]
+fn with_bits<T>(bits: u64, run: impl FnOnce() -> T) -> T {
     struct Restore(u64);
     impl Drop for Restore {
         fn drop(&mut self) {
@@ -180,7 +208,7 @@ pub fn with<T>(flaw: Option<Flaw>, run: impl FnOnce() -> T) -> T {
         }
     }
     let _restore = Restore(PRESENT.get());
-    PRESENT.set(flaw.map_or(0, |flaw| 1 << flaw as u8));
+    PRESENT.set(bits);
     run()
 }
 

@@ -4,7 +4,7 @@
 use crate::tablet::TabletId;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
-use flotilla_model::synced;
+use flotilla_model::{keys, synced};
 use flotilla_raft::{Body, Committed, Member, Membership, Outcome};
 use flotilla_topology::ids::{LogId, Origin, ReplicaId, Role};
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -147,13 +147,20 @@ impl GroupMeta {
             return Ok((Outcome::Fenced, Vec::new()));
         }
         self.clock = self.clock.max(entry.header.clock);
-        // Enabling sync counts as a write: it gives its timestamp to all existing rows.
-        let effects = entry.header.slots.is_some() || synced::switched_by(&entry.ops)?.is_some();
+        // Enabling sync counts as a write: it gives its timestamp to all existing rows. So do a
+        // split's freeze and opening, whose timestamps stand for all writes of the parent.
+        let effects = entry.header.slots.is_some()
+            || entry.ops.iter().any(is_of_split)
+            || synced::switched_by(&entry.ops)?.is_some();
         if entry.header.origin.cluster == home.cluster && effects {
             self.own = self.own.max(entry.header.last);
         }
         Ok((Outcome::TookEffect, entry.ops))
     }
+}
+
+fn is_of_split(op: &RowOp) -> bool {
+    matches!(op, RowOp::Put { key, .. } if key[..] == [keys::SPLIT])
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@
 //!    new one. Until then it obeys the old one.
 //! 7. A voter without a record does not vote until it has learned the records of enough others.
 //! 8. A voter neither grants nor promises to a cluster that has lost entries which it had reported.
+//!    That includes a copy from before a split, or from before the namespace was created again.
 //! 9. The namespaces of a set are taken over together, or not at all.
 //!
 //! Everything but `client`, `clock` and `witness` decides without I/O, and takes the time as

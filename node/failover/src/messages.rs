@@ -11,6 +11,7 @@ use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// The largest request that is read. Claims for 4,096 groups take half of it at most.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
@@ -69,11 +70,24 @@ pub struct LeaseRequest {
     pub leased: bool,
     /// How many groups the namespace has in the node's cluster.
     pub partitions: u32,
+    /// The id of the first of them. The others follow it. Release 0.4.0 sends none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub generation: Option<GroupId>,
     /// The groups that the node leads under that assignment.
     pub led: Vec<LedGroup>,
     /// The peers that the node's cluster counts, and whose log of the namespace it is not receiving.
     #[serde(default, skip_serializing_if = "Clusters::is_empty")]
     pub unlinked: Clusters,
+}
+
+impl LeaseRequest {
+    /// The ids that may belong to the same generation as one of the namespace's groups.
+    pub(crate) fn generation_of(&self, GroupId(id): GroupId) -> Range<GroupId> {
+        let count = self.partitions.max(1);
+        let lowest = id.saturating_sub(count - 1);
+        let first = self.generation.map(|it| it.0).filter(|it| (lowest..=id).contains(it));
+        GroupId(first.unwrap_or(lowest))..GroupId(first.unwrap_or(id).saturating_add(count))
+    }
 }
 
 /// What a lease is for.

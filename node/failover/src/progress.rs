@@ -4,11 +4,16 @@
 //! issued no timestamp. A remembered clock inside a gap is therefore from a history that the group
 //! has lost. Unlike a comparison of log positions, this does not depend on the order of requests,
 //! and still holds once the new history has grown longer than the lost one.
+//!
+//! A split, or creating the namespace again, replaces its groups by a *generation* with higher ids.
+//! A voter remembers one generation, and compares the groups of any other with its last position.
+//! The ids alone do not decide, because they go back in a wipe or a forced failover.
 
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::stamp::Hlc;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// A lease request names this many of a group's latest cold starts.
 pub const GAPS_MAX: usize = 16;
@@ -59,6 +64,14 @@ impl Progress {
         };
         !self.losses(known).all(is_accepted)
     }
+
+    /// Whether the group was created, or made the home by a failover, after this position.
+    fn overrules(&self, known: Position) -> bool {
+        let is_new = self.losses(known).any(|(after, _)| after == Hlc::ZERO);
+        self.trusted_at > known.clock
+            && (is_new || self.epoch > known.epoch)
+            && !self.has_lost(known)
+    }
 }
 
 /// How a leader's report compares with what a voter remembers.
@@ -88,6 +101,42 @@ struct CopyPositions {
     groups: BTreeMap<GroupId, Position>,
 }
 
+impl CopyPositions {
+    fn has_groups_after(&self, generation: &Range<GroupId>) -> bool {
+        self.groups.last_key_value().is_some_and(|(id, _)| *id >= generation.end)
+    }
+
+    /// The last position of the groups outside a generation. Only a cold start that spans it counts
+    /// as a loss, and a group that they have replaced has recorded none.
+    fn last_outside(&self, generation: &Range<GroupId>) -> Option<Position> {
+        let lower = self.groups.range(..generation.start);
+        let others = lower.chain(self.groups.range(generation.end..)).map(|(_, known)| known);
+        let clock = others.clone().map(|known| known.clock).max()?;
+        Some(Position { clock, started: clock, epoch: others.map(|known| known.epoch).max()? })
+    }
+
+    /// Compares a group with the `last` position of another generation.
+    fn compare_generations(
+        &self,
+        (group, generation): (GroupId, &Range<GroupId>),
+        progress: &Progress,
+        last: Position,
+    ) -> Continuity {
+        // Release 0.4.0 stores the positions of all generations.
+        let is_current = self.groups.get(&group).is_some_and(|known| known.clock > last.clock);
+        let is_lower = self.has_groups_after(generation);
+        if is_current || progress.overrules(last) {
+            Continuity::Kept
+        } else if (is_lower || progress.incarnation < self.era.1) && progress.has_lost(last) {
+            Continuity::Lost(last)
+        } else if is_lower || progress.clock <= last.clock {
+            Continuity::Outdated
+        } else {
+            Continuity::Kept
+        }
+    }
+}
+
 /// The positions of all groups, by namespace and cluster. A voter stores them at intervals, and no
 /// reply waits for that.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,12 +148,21 @@ impl Positions {
         &mut self,
         (namespace, since): (&str, u64),
         (cluster, group): (ClusterId, GroupId),
+        generation: &Range<GroupId>,
         progress: &Progress,
     ) -> Continuity {
         let copy = self.0.entry(namespace.to_owned()).or_default().entry(cluster).or_default();
         let era = (since, progress.incarnation);
         if era > copy.era {
             *copy = CopyPositions { era, groups: BTreeMap::new() };
+        }
+        let mut epoch = progress.epoch;
+        if let Some(last) = copy.last_outside(generation) {
+            match copy.compare_generations((group, generation), progress, last) {
+                Continuity::Kept => copy.groups.retain(|id, _| generation.contains(id)),
+                refused => return refused,
+            }
+            epoch = epoch.max(last.epoch);
         }
         if copy.groups.len() >= GROUPS_MAX && !copy.groups.contains_key(&group) {
             return Continuity::Kept;
@@ -116,9 +174,20 @@ impl Positions {
         if progress.clock < known.clock && progress.losses(*known).next().is_none() {
             return Continuity::Outdated;
         }
-        let epoch = known.epoch.max(progress.epoch);
+        let epoch = known.epoch.max(epoch);
         *known = Position { clock: progress.clock, started: progress.started(), epoch };
         Continuity::Kept
+    }
+
+    /// Whether a cluster is known to have replaced a generation by a higher one.
+    pub(crate) fn is_replaced(
+        &self,
+        (namespace, since): (&str, u64),
+        cluster: ClusterId,
+        generation: &Range<GroupId>,
+    ) -> bool {
+        let copy = self.0.get(namespace).and_then(|copies| copies.get(&cluster));
+        copy.is_some_and(|it| it.era.0 >= since && it.has_groups_after(generation))
     }
 
     /// Leaves out a cluster.
@@ -141,7 +210,8 @@ mod tests {
     /// What a voter finds that has seen the group at 50, after a cold start.
     fn compare(progress: Progress) -> (Continuity, Positions) {
         let mut all = Positions::default();
-        let mut report = |it| all.advance(("jobs", 257), (ClusterId(1), GroupId(4)), &it);
+        let ids = GroupId(4)..GroupId(5);
+        let mut report = |it| all.advance(("jobs", 257), (ClusterId(1), ids.start), &ids, &it);
         assert_eq!(report(at(50, &[(5, 9)])), Kept);
         (report(progress), all)
     }

@@ -58,8 +58,13 @@ impl Solo {
 
     /// An unsynced group with only these slots.
     pub fn of_slots(slots: SlotRange) -> Solo {
+        Solo::new(false).child(slots)
+    }
+
+    /// An empty group for these slots of this one's namespace.
+    pub fn child(&self, slots: SlotRange) -> Solo {
         let mut solo = Solo::new(false);
-        solo.context = Arc::new(GroupContext { slots, ..*solo.context });
+        solo.context = Arc::new(GroupContext { slots, ..*self.context });
         solo.restart();
         solo
     }

@@ -26,7 +26,7 @@ fn holds(group: &Group) -> io::Result<Vec<Hold>> {
 /// The last entry that all archives of a group have stored; `None` if it has no archive.
 pub(super) fn floor(group: &Group) -> io::Result<Option<u64>> {
     if group.split_gate() == SplitGate::Staged {
-        // The holds that a child inherits will start there.
+        // The holds and the links that a child inherits will start there.
         return Ok(group.lineage()?.map(|lineage| lineage.start.log_id.index));
     }
     Ok(holds(group)?.iter().map(|hold| hold.index).min())

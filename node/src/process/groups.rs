@@ -163,6 +163,7 @@ impl GroupKeeper {
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = pause => {}
+                () = self.routes.new_learners.notified() => {}
             }
             pause = next_tick(KEEP_INTERVAL);
             if self.stop_if_damaged().await {
@@ -259,8 +260,7 @@ impl GroupKeeper {
         info: &GroupInfo,
         replica: &ReplicaInfo,
     ) -> anyhow::Result<()> {
-        let born_synced =
-            map.namespace(info.namespace).is_some_and(|namespace| namespace.born_synced());
+        let born_synced = map.owner_of(info).is_some_and(|namespace| namespace.born_synced());
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         if self.engine.group(info.id)?.is_some_and(|meta| meta.replica < replica.id) {
             // Replica ids only increase, so the stored replica was replaced. Its successor starts
@@ -302,6 +302,8 @@ impl GroupKeeper {
             let space = self.routes.hub.space(crate::server::space_of(namespace));
             group.attach_feed(feed, space.clone(), space.readers.clone());
         }
+        // The child of a split must know its role before it can lead.
+        self.routes.update_policy_of(&group);
         let may_initialize = integrity.is_none_or(|it| it.may_initialize(info, replica.id));
         if may_initialize
             && group.is_unborn()
@@ -456,7 +458,7 @@ impl GroupKeeper {
 
     /// The live peers whose acknowledged position is behind the retained log.
     fn outrun(&self, group: &Group) -> Vec<ClusterId> {
-        let Some(map) = self.routes.map().filter(|_| group.synced().is_on()) else {
+        let Some(map) = self.routes.map().filter(|_| self.routes.is_syncing(group)) else {
             return Vec::new();
         };
         let positions = group

@@ -114,7 +114,7 @@ pub fn sample(routes: &RoutingTable, group: &Group, marks: Marks) -> Sample {
             receivers.push((Receiver::Replica(*id), Position { index, activity, behind }));
         }
     }
-    if let Some(map) = routes.map().filter(|_| group.synced().is_on()) {
+    if let Some(map) = routes.map().filter(|_| routes.is_syncing(group)) {
         let own = group.context.origin.cluster;
         // If the read fails, the purge reports that and removes nothing.
         for acked in group.link_floors().unwrap_or_default() {

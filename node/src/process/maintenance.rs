@@ -85,7 +85,8 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
             keeper.routes.backups.trim(now);
             archives::set_gauges(&groups);
             super::local_expiry::follow(&keeper.engine, &groups);
-            let retains = |it: &&Arc<Group>| it.synced().is_on() || it.applied().backup.archived;
+            let retains =
+                |it: &&Arc<Group>| keeper.routes.is_syncing(it) || it.applied().backup.archived;
             let sharers = groups.iter().filter(retains).count() as u64;
             let budget = keeper.routes.map().map(|map| map.backlog).unwrap_or_default();
             metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
@@ -285,7 +286,13 @@ fn purge_upto(
             lacked = lacked.min(floor);
             if !pressure.old && !pressure.shrink {
                 spared = spared.min(takeover_log::with_margin(floor));
+            } else if !pressure.scarce {
+                spared = spared.min(takeover_log::with_least_margin(keeper, group, floor));
             }
+        }
+        Ok(None) if group.synced().is_on() && keeper.routes.is_retired_parent(group) => {
+            let label = group.context.group.to_string();
+            metrics::gauge!("flotilla_backlog_bytes", "group" => label).set(0.0);
         }
         Ok(None) => {}
         Err(error) => {
@@ -339,7 +346,7 @@ async fn purge(keeper: &GroupKeeper, purges: Vec<(Arc<Group>, u64)>) {
 /// The lowest position that a live peer has acknowledged; `None` if no peer follows this group.
 /// Fenced peers pin no entries.
 pub(super) fn acked_by_peers(routes: &RoutingTable, group: &Group) -> std::io::Result<Option<u64>> {
-    let Some(map) = routes.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
+    let Some(map) = routes.map().filter(|_| routes.is_syncing(group)) else { return Ok(None) };
     let positions = group.acknowledged(map.peers.iter().filter(|peer| peer.counts()))?;
     Ok(positions.into_iter().map(|(_, index)| index).min())
 }

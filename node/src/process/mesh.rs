@@ -78,7 +78,10 @@ pub(super) fn follow(
     group: &Arc<Group>,
     synced: &HashMap<GroupId, NamespaceId>,
 ) {
-    let Some(map) = keeper.routes.map().filter(|_| group.leads()) else { return };
+    let Some(map) = keeper.routes.map().filter(|_| group.leads() && !group.is_closed_by_split())
+    else {
+        return;
+    };
     let Some(namespace) = synced.get(&group.context.group) else { return };
     let group = Arc::clone(group);
     if !group.synced().is_on() {

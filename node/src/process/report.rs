@@ -52,6 +52,8 @@ use tokio_util::sync::CancellationToken;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Replicas are sampled on demand, but no more often than this: there may be thousands.
 const SAMPLE_GAP_MIN: Duration = Duration::from_millis(200);
+/// For this long, a follower in a split's child may merely not have applied its seal yet.
+const UNFILLED_AFTER: Duration = Duration::from_secs(2);
 
 /// What the node has observed about itself.
 #[derive(Default)]
@@ -68,6 +70,8 @@ struct Observed {
     load: Option<NodeLoad>,
     sampled: Option<Instant>,
     replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
+    /// The children that a split must copy again, and since when.
+    unfilled: BTreeMap<GroupId, Instant>,
     unreachable: BTreeSet<String>,
     lags: link_lag::Published,
     safe_times: Vec<GroupSafeTime>,
@@ -76,6 +80,10 @@ struct Observed {
 }
 
 impl Observed {
+    fn is_unfilled(&self, group: GroupId) -> bool {
+        self.unfilled.get(&group).is_some_and(|since| self.sampled >= Some(*since + UNFILLED_AFTER))
+    }
+
     fn groups_where(&self, is_so: impl Fn(&ReplicaWatch) -> bool) -> Vec<GroupId> {
         self.replicas.iter().filter(|(_, watch)| is_so(watch)).map(|((id, _), _)| *id).collect()
     }
@@ -127,6 +135,10 @@ impl Monitor {
             let mut watch = before.remove(&key(group)).unwrap_or_default();
             watch.observe(Sample::of(group), now);
             observed.replicas.insert(key(group), watch);
+        }
+        let unfilled = std::mem::take(&mut observed.unfilled);
+        for id in groups.iter().filter(|it| it.needs_refill()).map(|it| it.context.group) {
+            observed.unfilled.insert(id, unfilled.get(&id).copied().unwrap_or(now));
         }
         observed.sampled = Some(now);
         observed
@@ -199,8 +211,9 @@ impl GroupKeeper {
     pub fn report(&self) -> NodeReport {
         let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
         let groups = self.routes.groups();
+        let syncing = groups.iter().filter(|group| self.routes.is_syncing(group));
         // A group whose rows cannot be read is reported as damaged elsewhere.
-        let homes = groups.iter().filter_map(|group| group.home_report().ok()?).collect();
+        let homes = syncing.filter_map(|group| group.home_report().ok()?).collect();
         let observed = self.monitor.sampled(&self.routes);
         NodeReport {
             stopping: observed.stopping,
@@ -272,6 +285,7 @@ enum GroupFault {
     NoLeader,
     Stalled,
     Behind,
+    Unfilled,
 }
 
 impl GroupFault {
@@ -282,6 +296,7 @@ impl GroupFault {
             GroupFault::NoLeader => "have no leader that this node can reach",
             GroupFault::Stalled => "are not committing writes",
             GroupFault::Behind => "have a replica here that is catching up",
+            GroupFault::Unfilled => "must be copied again by a split",
         }
     }
 }
@@ -316,7 +331,7 @@ fn group_fault(node: Option<&str>, info: &GroupInfo, observed: &Observed) -> Opt
         Some(watch) if watch.is_leaderless() => Some(GroupFault::NoLeader),
         Some(watch) if watch.is_stalled() => Some(GroupFault::Stalled),
         Some(watch) if watch.is_behind() => Some(GroupFault::Behind),
-        Some(_) => None,
+        Some(_) => observed.is_unfilled(info.id).then_some(GroupFault::Unfilled),
     }
 }
 
@@ -364,6 +379,12 @@ mod tests {
         sample.is_current = true;
         observe(&mut observed, sample);
         assert_eq!(reasons(&observed), "");
+        let now = Instant::now();
+        observed.unfilled.insert(GroupId(1), now);
+        for (at, fails) in [(now, false), (now + UNFILLED_AFTER, true)] {
+            observed.sampled = Some(at);
+            assert_eq!(reasons(&observed).contains("copied again"), fails);
+        }
         (observed.disk_full, observed.stopping) = (Some("the disk is nearly full".into()), true);
         assert!(reasons(&observed).contains("shutting down;the disk is nearly full"));
     }

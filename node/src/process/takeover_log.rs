@@ -15,10 +15,25 @@ use std::time::Instant;
 const USUAL_LAG_SECONDS: u64 = 3;
 /// A full sync looks for changed keys from somewhat before a peer's acknowledged position.
 const MARGIN_ENTRIES: u64 = KEPT_ENTRIES / 2;
+/// The margin while the log gives back files, as it does after a split.
+const MARGIN_ENTRIES_MIN: u64 = 64;
 
 /// The index after which the entries are wanted for a peer at this position.
 pub(super) fn with_margin(acknowledged: u64) -> u64 {
     acknowledged.saturating_sub(MARGIN_ENTRIES)
+}
+
+/// The same while the log gives back files. Only a group with a home keeps a margin then: its
+/// ticks move that out of the old files within a minute.
+pub(super) fn with_least_margin(keeper: &GroupKeeper, group: &Group, acknowledged: u64) -> u64 {
+    match keeper.routes.map().and_then(|map| home_of(&map, group)) {
+        Some(_) => acknowledged.saturating_sub(MARGIN_ENTRIES_MIN),
+        None => u64::MAX,
+    }
+}
+
+fn home_of(map: &ClusterMap, group: &Group) -> Option<ClusterId> {
+    Some(map.home_of(map.group(group.context.group)?.namespace)?.home.cluster)
 }
 
 /// The index after which the entries are wanted, if any are. After a read error, all are.
@@ -37,15 +52,16 @@ fn read_wanted_after(
     group: &Group,
     backlog: &Backlog,
 ) -> io::Result<Option<u64>> {
-    let Some(map) = keeper.routes.map().filter(|_| group.synced().is_on()) else { return Ok(None) };
+    let Some(map) = keeper.routes.map().filter(|_| keeper.routes.is_syncing(group)) else {
+        return Ok(None);
+    };
     let (applied, purged) = (group.applied(), group.raft.purged().index);
     let awaited = map.peers.iter().filter(|peer| keeper.fence_scope.lock().awaits(&map, peer));
     // Once the log has lost a part of the peer's absence, the rest is of no use.
     if group.acknowledged(awaited)?.iter().any(|(_, index)| *index > purged) {
         return Ok(Some(purged));
     }
-    let assignment = map.group(group.context.group).and_then(|it| map.home_of(it.namespace));
-    let Some(home) = assignment.map(|it| it.home.cluster) else { return Ok(None) };
+    let Some(home) = home_of(&map, group) else { return Ok(None) };
     let cursors = cursor::read_all(&group.rows())?;
     let Some(received_ms) = least_received_ms(&map, home, &cursors, group.context.slots) else {
         return Ok(None);

@@ -95,7 +95,10 @@ impl RoutingTable {
             Defect::Incomplete,
             peer.is_none() && groups.clone().any(|it| is_incomplete(it.id)),
         );
-        for times in groups.filter_map(|group| self.group(group.id)?.safe_times().ok()) {
+        // A sealed child is about to open with its parent's safe times.
+        let local = groups.filter_map(|group| self.group(group.id));
+        let local = local.filter(|group| !group.is_staged() || group.needs_refill());
+        for times in local.filter_map(|group| group.safe_times().ok()) {
             let time = times.iter().find(|time| time.peer == peer.map_or(home, |it| it.id));
             let safe_ms =
                 time.and_then(|it| if peer.is_some() { it.delivered_ms } else { it.received_ms });

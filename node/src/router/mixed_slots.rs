@@ -10,11 +10,48 @@ use crate::server::SessionView;
 use bytes::Bytes;
 use flotilla_eval::colocation::needs_all_slots;
 use flotilla_group::messages::transaction::Transaction;
+use flotilla_group::tally::Tally;
 use flotilla_protocol::command::{Command, Id, Split};
 use flotilla_topology::api::{ClusterMap, MixedSlots};
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::SlotRange;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::time::Instant;
+
+/// So many threads can count without sharing a lock.
+const STRIPES: usize = 32;
+
+/// A namespace, and the name of a command.
+type Counted = (NamespaceId, &'static str);
+
+/// Aligned, so that no two locks share a cache line.
+#[derive(Default)]
+#[repr(align(128))]
+struct Stripe(Tally<Counted>);
+
+/// The router's counts, striped by thread.
+#[derive(Default)]
+pub(crate) struct MixedCounts(Box<[Stripe; STRIPES]>);
+
+impl MixedCounts {
+    fn count(&self, key: Counted) {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local! {
+            static STRIPE: usize = THREADS.fetch_add(1, Ordering::Relaxed) % STRIPES;
+        }
+        STRIPE.with(|stripe| self.0[*stripe].0.count(key));
+    }
+
+    /// Returns the counts since the previous call.
+    pub(crate) fn take(&self) -> BTreeMap<Counted, u64> {
+        let mut sums: BTreeMap<Counted, u64> = BTreeMap::new();
+        for (key, count) in self.0.iter().flat_map(|stripe| stripe.0.take()) {
+            *sums.entry(key).or_default() += count;
+        }
+        sums
+    }
+}
 
 impl Router {
     /// Counts a command outside a transaction, if it mixes slots.
@@ -109,6 +146,17 @@ fn has_one_group(map: &ClusterMap, namespace: NamespaceId) -> bool {
 mod tests {
     use super::*;
     use crate::router::tests::{command, leaderless, session};
+
+    #[test]
+    fn the_counts_of_all_threads_are_summed_once() {
+        let (counts, key) = (MixedCounts::default(), (NamespaceId(1), "exec"));
+        std::thread::scope(|scope| {
+            scope.spawn(|| counts.count(key));
+            counts.count(key);
+        });
+        assert_eq!(counts.take(), BTreeMap::from([(key, 2)]));
+        assert!(counts.take().is_empty());
+    }
 
     #[tokio::test]
     async fn only_commands_that_more_partitions_would_break_are_counted() {

@@ -41,6 +41,7 @@ mod replica_reads;
 mod retry;
 mod routes;
 mod split;
+pub(crate) mod split_gates;
 #[cfg(test)]
 mod tests;
 mod transact;

@@ -70,7 +70,10 @@ fn of_namespace(
 ) -> Policy {
     let of_map = map.policy(namespace);
     policy.level = policy.level.max(of_map.level);
-    let is_synced = map.namespace(namespace).is_some_and(|info| info.spec.synced);
+    // A child may open before this node's map shows the swap.
+    let split = map.namespace(namespace).and_then(|info| info.options.split);
+    let owner = split.map_or(namespace, |split| split.target);
+    let is_synced = map.namespace(owner).is_some_and(|info| info.spec.synced);
     let peers = map.lowest_peer_level().filter(|_| is_synced);
     policy.shipped_level = peers.map_or(policy.level, |peers| peers.min(policy.level));
     policy.options = of_map.options;
@@ -195,7 +198,7 @@ impl RoutingTable {
     }
 
     /// Sets the policy of a newly added group.
-    pub(super) fn update_policy_of(&self, group: &Group) {
+    pub(crate) fn update_policy_of(&self, group: &Group) {
         let node = self.policies.node.lock();
         let Some(map) = self.map() else { return };
         if let Some(info) = map.group(group.context.group) {

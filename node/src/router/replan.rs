@@ -17,15 +17,10 @@ use crate::server::{BatchLimits, ClientPort, SessionView};
 use flotilla_group::messages::backup::SplitGate;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::{ClusterMap, NamespaceInfo, SplitRole};
+use flotilla_topology::api::{ClusterMap, SplitRole};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-
-/// Whether a namespace has more partitions in a `newer` map.
-pub(super) fn was_split(before: &NamespaceInfo, newer: &ClusterMap) -> bool {
-    newer.namespace(before.id).is_some_and(|now| now.spec.partitions > before.spec.partitions)
-}
 
 /// Whether other groups have replaced one that served this namespace. The map need not list the
 /// old group any more.
@@ -60,8 +55,53 @@ impl RoutingTable {
             return None;
         }
         let map = self.map_after(planned)?;
-        let is_outdated = planned.served_namespaces().any(|info| was_split(info, &map));
+        let is_outdated = planned.served_namespaces().any(|info| map.has_split_since(info));
         is_outdated.then_some(map)
+    }
+
+    /// Runs `work` unless one of these namespaces is split before it ends. The error is the map on
+    /// which to plan it again, so the work must be safe to cancel and to repeat.
+    pub(super) async fn unless_split<T>(
+        &self,
+        planned: &ClusterMap,
+        namespaces: &[NamespaceId],
+        work: impl Future<Output = T>,
+    ) -> Result<T, Arc<ClusterMap>> {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let swapped = self.swaps.notified();
+            self.check_unsplit(planned, namespaces)?;
+            tokio::select! {
+                done = &mut work => return self.check_unsplit(planned, namespaces).map(|()| done),
+                () = swapped => {}
+            }
+        }
+    }
+
+    fn check_unsplit(
+        &self,
+        planned: &ClusterMap,
+        namespaces: &[NamespaceId],
+    ) -> Result<(), Arc<ClusterMap>> {
+        let Some(map) = self.map_after(planned) else { return Ok(()) };
+        let mut before = namespaces.iter().filter_map(|id| planned.namespace(*id));
+        if before.any(|info| map.has_split_since(info)) { Err(map) } else { Ok(()) }
+    }
+
+    /// Runs an attempt on the newest map, and starts over after each split of these namespaces.
+    pub(super) async fn across_splits<T, F: Future<Output = Result<T, Reply>>>(
+        &self,
+        namespaces: &[NamespaceId],
+        attempt: impl Fn(Arc<ClusterMap>) -> F,
+    ) -> Result<T, Reply> {
+        let mut map = self.map().ok_or_else(no_map)?;
+        loop {
+            let ended = self.unless_split(&map, namespaces, Box::pin(attempt(map.clone()))).await;
+            match ended {
+                Ok(result) => return result,
+                Err(newer) => map = newer,
+            }
+        }
     }
 
     /// Whether the map or the local replica shows that a split has paused this group.
@@ -80,6 +120,11 @@ impl RoutingTable {
     /// The reply to a request that a group did not accept in time. Counts it as failed.
     pub(super) fn timed_out(&self, group: GroupId) -> Reply {
         crate::server::failures::count();
+        if self.group(group).is_some_and(|child| child.needs_refill()) {
+            return Reply::error(
+                "TRYAGAIN not applied: a split must copy this partition again: see flotilla status",
+            );
+        }
         let is_paused = self.map().is_some_and(|map| {
             map.group(group).is_some_and(|info| self.is_paused(&map, info.namespace, group))
         });
@@ -132,4 +177,4 @@ impl Router {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

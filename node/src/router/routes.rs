@@ -8,6 +8,7 @@ use crate::router::commands::script_cache::ScriptCache;
 use crate::router::commands::shard_keys::ClusterPortSetting;
 use crate::router::condition::HomeRows;
 use crate::router::definition_waits::Awaited;
+use crate::router::mixed_slots::MixedCounts;
 use crate::router::peer_nodes::PeerNodes;
 use crate::router::policies::Policies;
 use crate::server::{Budget, Hub, ReplyMemory};
@@ -16,7 +17,6 @@ use flotilla_base::clock;
 use flotilla_base::threads::Workers;
 use flotilla_group::replica::Group;
 use flotilla_group::replica::skew::Clocks;
-use flotilla_group::tally::Tally;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
@@ -29,6 +29,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
 /// Where a group's leader is, as far as this node knows.
 #[derive(Clone)]
@@ -76,7 +77,11 @@ pub struct RoutingTable {
     pub(super) peer_nodes: PeerNodes,
     pub(super) home_rows: HomeRows,
     /// The requests that have mixed slots, by namespace and command.
-    pub(crate) mixed_slots: Tally<(NamespaceId, &'static str)>,
+    pub(crate) mixed_slots: MixedCounts,
+    /// Notified when a new map shows that a namespace has been split.
+    pub(super) swaps: Notify,
+    /// Wakes the group keeper: a group ships nothing until its leader has added its learner.
+    pub(crate) new_learners: Notify,
     /// The automatic homes in this cluster whose lease this node has lost.
     pub(crate) unleased: Mutex<Vec<NamespaceId>>,
     /// For each namespace with a home whose policy this node knows.
@@ -123,7 +128,9 @@ impl RoutingTable {
             wait_limits: WaitLimits::default(),
             peer_nodes: PeerNodes::default(),
             home_rows: HomeRows::default(),
-            mixed_slots: Tally::default(),
+            mixed_slots: MixedCounts::default(),
+            swaps: Notify::new(),
+            new_learners: Notify::new(),
             unleased: Mutex::default(),
             replica_reads: Mutex::default(),
             penalty: AtomicU64::new(u64::MAX),
@@ -157,10 +164,23 @@ impl RoutingTable {
 
     /// Installs a newer map.
     pub fn set_map(&self, map: Arc<ClusterMap>) {
+        let mut before = None;
         self.update_policies(|_| {
             self.policies.anticipate(&map);
-            self.map.store(Some(map));
+            before = self.map.swap(Some(map.clone()));
         });
+        let Some(before) = before else { return };
+        // Replica ids only increase.
+        let newest_learner = |map: &ClusterMap| {
+            map.groups.iter().flat_map(|info| &info.learners).map(|learner| learner.id).max()
+        };
+        let learners = |map: &ClusterMap| map.groups.iter().flat_map(|it| &it.learners).count();
+        if learners(&map) > learners(&before) || newest_learner(&map) > newest_learner(&before) {
+            self.new_learners.notify_one();
+        }
+        if before.served_namespaces().any(|info| map.has_split_since(info)) {
+            self.swaps.notify_waiters();
+        }
     }
 
     /// A group on this node.

@@ -1,7 +1,8 @@
 //! Serves the leader's side of `WAITDC` and tokens: a group's `WriteMark` (a position that covers its
 //! acknowledged writes), and whether the writes of a mark have arrived.
 
-use super::{NodeService, Pending, bad_payload, unreadable};
+use super::{NodeService, Pending, bad_payload, retry, unreadable};
+use crate::router::split_gates::open_mark;
 use bytes::Bytes;
 use flotilla_group::messages::marks::{Arrival, ArrivalRequest, MarkRequest};
 use flotilla_group::messages::sync::Answer;
@@ -13,10 +14,17 @@ impl NodeService {
     pub(super) fn mark(&self, caller: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let request = MarkRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(request.group)?;
+        // Its mark would hide the children's writes from a syncer with an older map.
+        if self.routes.is_retired_parent(&group) {
+            return Ok(retry(&group));
+        }
         Ok(Box::pin(async move {
+            if caller != Role::Syncer || group.is_staged() {
+                return Ok(open_mark(&group).await.map_err(|e| unreadable(&e))?.encode());
+            }
             // A syncer asks on behalf of a peer, which must not count as lagging while this group
             // sends nothing yet.
-            if caller == Role::Syncer && group.is_rejoining().map_err(|e| unreadable(&e))? {
+            if group.is_rejoining().map_err(|e| unreadable(&e))? {
                 let reason = "the group is rejoining".to_owned();
                 return Ok(Answer::<WriteMark>::Refused { reason }.encode());
             }

@@ -76,6 +76,9 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::CURSORS => (Only(&[Syncer]), Spawned(|node, it| node.cursors(it.payload))),
         kinds::LINK_FLOOR => (Only(&[Syncer]), Spawned(|node, it| node.floor(it.payload))),
         kinds::LINK_SEED => (Only(&[Syncer]), Spawned(|node, it| node.seed(it.payload))),
+        kinds::LINK_SUCCESSION => {
+            (Only(&[Syncer]), Spawned(|node, it| node.succession(it.payload)))
+        }
         kinds::AUDIT_CHECKPOINTS => {
             (Only(&[Syncer]), Spawned(|node, it| node.audit_checkpoints(it.payload)))
         }
@@ -160,7 +163,7 @@ mod tests {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
         let node = (1..=8).chain(20..=28).chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136]);
-        let syncer = (30..=37).chain([39, 41, 44, 45, 135, 136]);
+        let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));
         assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 120]);

@@ -6,7 +6,9 @@
 //! A restart cannot always be told from a restore. A value that was written shortly before the
 //! restart and overwritten after it therefore counts as changed.
 
-use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
+use flotilla_group::sync::cursor::SourceGroup;
+use flotilla_group::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 
 pub(super) struct Continuity {
@@ -26,11 +28,9 @@ impl Continuity {
         failed_over: bool,
     ) -> Continuity {
         let history = own.vector.iter().rfind(|(cluster, _)| *cluster == own.origin.cluster);
-        let delivered =
-            survivor.heard.iter().find(|it| (it.origin, it.group) == (own.origin, own.group));
         Continuity {
             cold_start: history.map_or(Hlc::ZERO, |(_, id)| id.hlc),
-            delivered: delivered.map_or(Hlc::ZERO, |it| it.closed.hlc),
+            delivered: watermark_of((own.origin, own.group), own.slots, &survivor.heard),
             received: own.heard.iter().map(|it| it.closed.hlc).max().unwrap_or_default(),
             failed_over,
         }
@@ -49,9 +49,31 @@ impl Continuity {
     }
 }
 
+/// The watermark of a group, or else of its nearest ancestor. That of a dropped namespace precedes
+/// the group's first cold start, and so confirms nothing.
+fn watermark_of((origin, group): SourceGroup, slots: SlotRange, heard: &[SourceWatermark]) -> Hlc {
+    let owners = heard.iter().filter(|it| it.origin == origin && it.slots.intersects(&slots));
+    let nearest = owners.filter(|it| it.group <= group).max_by_key(|it| it.group);
+    nearest.map_or(Hlc::ZERO, |it| it.closed.hlc)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
+    use flotilla_topology::stamp::Stamp;
+
+    #[test]
+    fn a_parent_stands_in_for_a_child_that_the_survivor_never_heard_of() {
+        let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+        let [low, high] = [0, 1].map(|part| SlotRange::partition(part, 2));
+        let heard = [(1, SlotRange::ALL, 50), (2, low, 70)].map(|(group, slots, time)| {
+            let closed = Stamp { hlc: Hlc(time), cluster: origin.cluster };
+            SourceWatermark { origin, group: GroupId(group), slots, closed }
+        });
+        let of = |group, slots| watermark_of((origin, GroupId(group)), slots, &heard).0;
+        assert_eq!([of(2, low), of(3, high), of(1, SlotRange::ALL)], [70, 50, 50]);
+    }
 
     #[test]
     fn a_write_before_an_unconfirmed_cold_start_may_have_been_lost() {

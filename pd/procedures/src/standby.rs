@@ -40,7 +40,7 @@ impl Decision {
         if let Some(reason) = rewind::incomplete_survivor(snapshot, cluster) {
             return Decision::NeedsOperator(reason);
         }
-        if own.health.iter().any(|health| !health.leaderless.is_empty()) {
+        if own.lacks_serving_leader() {
             return Decision::Wait("some groups here have no leader".to_owned());
         }
         // The survivors' groups record what was cut off when they adopt the new home.

@@ -32,6 +32,7 @@
 mod confirm;
 mod local;
 mod new_copies;
+mod peer_copies;
 mod round;
 
 use crate::driver::{DriverHandle, View};
@@ -110,9 +111,10 @@ impl Definitions {
 
     /// Starts rounds whenever this PD leads. A slow peer delays no other.
     pub(crate) async fn run(self: Arc<Self>) {
-        // Dropping the set ends the task.
+        // Dropping the set ends the tasks.
         let mut watcher = JoinSet::new();
         watcher.spawn(self.clone().watch_new_copies());
+        watcher.spawn(self.clone().watch_peer_copies());
         let mut rounds = JoinSet::new();
         loop {
             tokio::time::sleep(if self.follows { INTERVAL } else { COMPARE_INTERVAL }).await;

@@ -60,7 +60,7 @@ impl Definitions {
         self.driver.call(Input::NewCopy(NewCopyInput::Waits(waits))).await;
     }
 
-    async fn status_of(&self, peer: &PeerCluster) -> Option<Status> {
+    pub(super) async fn status_of(&self, peer: &PeerCluster) -> Option<Status> {
         let pds = self.pds_of(peer);
         peer_status(&pds).await.ok()
     }

@@ -213,6 +213,12 @@ pub struct NamespaceRecord {
     /// The version of the last policy that `--manual --force` has set in this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub forced_policy: Option<u64>,
+    /// The cluster to which an unfinished split of all clusters returns the home.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub split_home: Option<ClusterId>,
+    /// What its splits have replaced, oldest first. Each at least doubles it, so there are few.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_groups: Vec<flotilla_topology::api::FormerGroups>,
 }
 
 /// A group.

@@ -276,6 +276,21 @@ impl State {
         Ok(Policy { guard, max_loss_ms: change.max_loss_ms, since, first_home, forced: None, set })
     }
 
+    /// One line for each witness that a split of this namespace must wait for. A witness of an
+    /// earlier release would count parents as children, and accept a copy from before the split.
+    pub fn split_awaits_witnesses(&self, namespace: &str) -> Vec<String> {
+        let guard = self.durable.votes.get(namespace).map(|record| &record.policy.guard);
+        let voters = guard.into_iter().filter(|it| it.automatic).flat_map(|it| &it.voters);
+        let too_old = voters.filter(|id| self.level_of_voter(**id) < Some(FormatLevel::FIVE));
+        let line = |name: &String| {
+            format!(
+                "witness `{name}` is not known to be at format level 5: upgrade it, or start it if \
+                 it is down"
+            )
+        };
+        too_old.filter_map(|id| self.settings.voters.witnesses.get(id)).map(line).collect()
+    }
+
     fn level_of_voter(&self, id: ClusterId) -> Option<FormatLevel> {
         match self.settings.voters.witnesses.contains_key(&id) {
             true => self.voter.level_of(id),

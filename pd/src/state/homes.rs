@@ -60,7 +60,6 @@ impl State {
     ) -> Result<Done, Refusal> {
         let info = self.find_namespace(namespace)?;
         check_may_sync(namespace, info.options)?;
-        self.check_not_splitting(&info)?;
         if !info.spec.synced {
             refuse!(
                 "namespace `{namespace}` is not synced, so it needs no home: run `flotilla \
@@ -248,7 +247,9 @@ impl State {
         let mut reported = Reported::new();
         for home in reports.flat_map(|report| &report.homes) {
             let is_current = home.incarnation == self.durable.meta.incarnation;
-            let Some(group) = self.durable.groups.get(&home.group).filter(|_| is_current) else {
+            // The retired parents of a split keep their home rows.
+            let group = self.durable.groups.get(&home.group);
+            let Some(group) = group.filter(|it| is_current && !self.is_in_staging(it.id)) else {
                 continue;
             };
             let best = reported.entry(group.namespace).or_default().entry(group.id).or_insert(home);
@@ -259,7 +260,7 @@ impl State {
         reported
     }
 
-    fn home_of(&self, namespace: NamespaceId) -> Option<&NamespaceHome> {
+    pub(super) fn home_of(&self, namespace: NamespaceId) -> Option<&NamespaceHome> {
         self.durable.namespaces.get(&namespace)?.home.as_ref()
     }
 

@@ -13,6 +13,7 @@ impl State {
         let reported = self.leaders().into_iter().filter_map(|(group, (node, _))| {
             self.live.loads.get(node)?.incomplete.iter().find(|it| it.group == group).copied()
         });
+        let reported = reported.filter(|it| !self.is_in_staging(it.group));
         let links = LazyCell::new(|| self.links());
         reported.filter(|it| self.may_have_copies(it.group, &links)).collect()
     }

@@ -124,6 +124,10 @@ pub(super) struct Live {
     pub rounds: super::schedule::operations::Rounds,
     /// What this PD leader has seen of each split, by staging namespace.
     pub splits: BTreeMap<flotilla_topology::ids::NamespaceId, super::splits::SplitActivity>,
+    /// What the peers' PDs say about the namespaces that are being split.
+    pub peer_copies: Arc<super::PeerCopies>,
+    /// The last swap of each namespace that this PD leader has split.
+    pub swaps: BTreeMap<flotilla_topology::ids::NamespaceId, Arc<super::splits::RecentSwap>>,
     /// Since when each home namespace has been opening or closing.
     pub homes_moving: BTreeMap<flotilla_topology::ids::NamespaceId, u64>,
     /// What the PDs of this cluster say about its return after an automatic failover.

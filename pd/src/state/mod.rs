@@ -72,6 +72,7 @@ pub use new_copies::NewCopyInput;
 pub(crate) use problems::summary;
 pub use returns::ReturnStage;
 pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
+pub use splits::{PeerCopies, PeerCopy};
 
 /// A life of the store has this many revisions: at one per microsecond, more than an hour; at the
 /// few per second that a cluster makes, some decades. Lives times this stay exact in a double
@@ -202,6 +203,8 @@ pub enum Input {
     SizeLimit { name: String, max_size: flotilla_topology::api::MaxSize, dry_run: bool },
     /// An operator's command takes a step in the split of a namespace.
     Split { name: String, request: flotilla_topology::api::SplitRequest, dry_run: bool },
+    /// What the peers' PDs say about the namespaces that are being split.
+    PeerCopies(PeerCopies),
     /// About the namespaces that load from their peers.
     NewCopy(NewCopyInput),
     /// From the replication of definitions.
@@ -372,6 +375,10 @@ impl State {
             Input::Split { name, request, dry_run } => {
                 next.split_request(&name, request, dry_run).map(Some)
             }
+            Input::PeerCopies(copies) => {
+                next.live.peer_copies = Arc::new(copies);
+                Ok(Some(Done::Plain))
+            }
             Input::NewCopy(input) => next.take_new_copy(input).map(Some),
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
@@ -437,6 +444,8 @@ impl State {
         facts.groups = self.group_loads();
         facts.disks = self.node_disks();
         facts.namespace_sizes = self.map.namespace_sizes(&facts.groups);
+        facts.former_groups = self.former_groups();
+        facts.split_homes = self.split_homes();
         self.note_return(&mut facts);
         self.note_failover(&mut facts);
         self.note_lossless(&mut facts);
@@ -447,6 +456,7 @@ impl State {
             let is_stalled = self.report_of(node).is_some_and(|it| it.stalled.contains(&group));
             facts.stalled.extend(is_stalled.then_some(group));
         }
+        facts.staging_problems = problems.of_staging;
         facts.first_local_problem = problems.first_local;
         (facts.region_problems, facts.member_problems) = (problems.of_regions, problems.of_members);
         let mut health = self.health();

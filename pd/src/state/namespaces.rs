@@ -26,9 +26,9 @@ pub const NAMESPACES_MAX: usize = 256;
 /// Namespaces that a refusal names at most.
 const NAMED_MAX: usize = 32;
 
-/// How a synced namespace gets another number of partitions.
-pub(super) const REGION_BY_REGION: &str =
-    "change its partitions region by region with --from-peers, as in docs/operate/scaling.md";
+/// How a synced namespace gets a number of partitions that no split can give it.
+const REGION_BY_REGION: &str =
+    "change its partitions region by region with --from-peers, as in docs/operate/growing.md";
 
 impl State {
     /// Creates a namespace. A request without `options` accepts whichever an existing one has,
@@ -301,8 +301,14 @@ impl State {
             let twin = durable.groups.insert(id, group);
             assert!(twin.is_none(), "a group id must not be allocated twice");
         }
-        let record =
-            NamespaceRecord { info: info.clone(), first_group, home: None, forced_policy: None };
+        let record = NamespaceRecord {
+            info: info.clone(),
+            first_group,
+            home: None,
+            forced_policy: None,
+            split_home: None,
+            former_groups: Vec::new(),
+        };
         durable.namespaces.insert(info.id, record);
         info
     }
@@ -414,6 +420,7 @@ impl State {
     /// Removes a namespace with its groups, whose data the nodes then delete.
     pub(super) fn remove_namespace(&mut self, id: NamespaceId) {
         self.live.splits.remove(&id);
+        self.live.swaps.remove(&id);
         let durable = self.durable_mut();
         durable.schedule.spoiled_splits.remove(&id);
         durable.namespaces.remove(&id);
@@ -487,15 +494,21 @@ pub(super) struct Placed {
     pub leader: String,
 }
 
+/// The command that splits a namespace in every cluster that has it.
+pub(super) fn split_command(spec: &NamespaceSpec, partitions: u32) -> String {
+    let scope = if spec.synced { " --all-clusters" } else { "" };
+    format!("`flotilla namespace split {} --partitions {partitions}{scope}`", spec.name)
+}
+
 /// How a namespace gets other partitions or replicas without losing its data.
 fn how_to_change(has: &NamespaceSpec, wanted: &NamespaceSpec) -> String {
     let NamespaceSpec { name, partitions, replicas, .. } = wanted;
     if *partitions == has.partitions {
         format!("change it with `flotilla namespace alter {name} --replicas {replicas}`")
+    } else if partitions.is_multiple_of(has.partitions) {
+        format!("grow it with {}", split_command(has, *partitions))
     } else if has.synced {
         REGION_BY_REGION.to_owned()
-    } else if partitions.is_multiple_of(has.partitions) {
-        format!("grow it with `flotilla namespace split {name} --partitions {partitions}`")
     } else {
         format!(
             "grow it to a multiple of {} with `flotilla namespace split {name} --partitions N`",

@@ -22,7 +22,7 @@ const NAMED_MAX: usize = 8;
 /// How the lines about link states begin. Their first `": "` follows the name of the peer.
 const LINK_PREFIX: &str = "link to cluster ";
 
-/// What a check is about. A switchover ignores the last two kinds, which may be its very reason.
+/// What a check is about. A switchover ignores the last three kinds.
 enum Topic {
     Local,
     /// What a cluster also reports while its members start.
@@ -30,6 +30,8 @@ enum Topic {
     Links,
     Regions,
     Data,
+    /// The groups of a split that serve no client. No recovery waits for them either.
+    Staging,
 }
 
 type Check = fn(&State, &mut Vec<String>);
@@ -39,14 +41,14 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Members, State::silence_problems),
     (Topic::Local, State::foreign_problems),
     (Topic::Local, State::storage_problems),
-    (Topic::Members, State::leader_problems),
+    (Topic::Members, |state, lines| state.leader_problems(lines, false)),
     (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
     (Topic::Local, State::script_problems),
     (Topic::Local, State::archive_problems),
     (Topic::Data, State::restore_problems),
     (Topic::Local, State::replacement_problems),
-    (Topic::Members, State::replica_problems),
+    (Topic::Members, |state, lines| state.replica_problems(lines, false)),
     (Topic::Local, State::failure_problems),
     (Topic::Local, State::placement_problems),
     (Topic::Members, State::syncer_problems),
@@ -54,7 +56,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
     (Topic::Local, |state, lines| state.peer_problems(lines, false)),
     (Topic::Data, State::size_limit_problems),
-    (Topic::Data, State::split_problems),
+    (Topic::Data, |state, lines| state.split_problems(lines, false)),
     (Topic::Data, State::incomplete_problems),
     (Topic::Data, State::new_copy_problems),
     (Topic::Regions, State::home_problems),
@@ -68,6 +70,9 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, |state, lines| lines.extend(state.users_problem())),
     (Topic::Local, |state, lines| lines.extend_from_slice(&state.live.definitions.problems)),
     (Topic::Local, State::certificate_problems),
+    (Topic::Staging, |state, lines| state.leader_problems(lines, true)),
+    (Topic::Staging, |state, lines| state.replica_problems(lines, true)),
+    (Topic::Staging, |state, lines| state.split_problems(lines, true)),
 ];
 
 #[derive(Default)]
@@ -79,6 +84,8 @@ pub(super) struct Problems {
     pub of_regions: Vec<usize>,
     /// The indexes of the lines with [`Topic::Members`].
     pub of_members: Vec<usize>,
+    /// The indexes of the lines with [`Topic::Staging`].
+    pub of_staging: Vec<usize>,
 }
 
 impl State {
@@ -89,7 +96,7 @@ impl State {
             return Problems { lines: vec![reason], first_local: Some(0), ..Problems::default() };
         }
         let (mut lines, mut first_local) = (Vec::new(), None);
-        let (mut of_regions, mut of_members) = (Vec::new(), Vec::new());
+        let (mut of_regions, mut of_members, mut of_staging) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, check) in CHECKS {
             let start = lines.len();
             check(self, &mut lines);
@@ -97,9 +104,12 @@ impl State {
             match topic {
                 Topic::Links | Topic::Regions => of_regions.extend(shown),
                 Topic::Members => of_members.extend(shown),
+                Topic::Staging => of_staging.extend(shown),
                 Topic::Local | Topic::Data => {}
             }
-            if !matches!(topic, Topic::Regions | Topic::Data) && lines.len() > start {
+            if !matches!(topic, Topic::Regions | Topic::Data | Topic::Staging)
+                && lines.len() > start
+            {
                 first_local.get_or_insert(start.min(PROBLEMS_MAX));
             }
         }
@@ -108,7 +118,7 @@ impl State {
             lines.truncate(PROBLEMS_MAX);
             lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
-        Problems { lines, first_local, of_regions, of_members }
+        Problems { lines, first_local, of_regions, of_members, of_staging }
     }
 
     fn bootstrap_problems(&self, lines: &mut Vec<String>) {
@@ -192,8 +202,9 @@ impl State {
         }
     }
 
-    fn leader_problems(&self, lines: &mut Vec<String>) {
-        let leaderless = self.leaderless();
+    fn leader_problems(&self, lines: &mut Vec<String>, of_staging: bool) {
+        let mut leaderless = self.leaderless();
+        leaderless.retain(|group| self.is_in_staging(*group) == of_staging);
         for group in self.durable.groups.values().filter(|group| leaderless.contains(&group.id)) {
             let voters = group.voting();
             let (mut alive, silent): (Vec<&str>, Vec<&str>) = voters
@@ -363,7 +374,8 @@ impl State {
 
     fn link_problems(&self, lines: &mut Vec<String>) {
         let mut bad: BTreeMap<(ClusterId, LinkState), (Vec<GroupId>, String)> = BTreeMap::new();
-        for link in self.with_true_lag(self.links()) {
+        let links = self.with_true_lag(self.links());
+        for link in links.into_iter().filter(|link| !self.is_connecting_child(link)) {
             // A pause or a fence is reported once for the peer.
             if link.state.moves() || matches!(link.state, LinkState::Paused | LinkState::Fenced) {
                 continue;

@@ -140,7 +140,17 @@ fn namespaces(map: &ClusterMap) -> Result<BTreeMap<NamespaceId, NamespaceRecord>
         {
             split.phase = SplitPhase::Pausing;
         }
-        all.insert(info.id, NamespaceRecord { info, first_group, home, forced_policy: None });
+        all.insert(
+            info.id,
+            NamespaceRecord {
+                info,
+                first_group,
+                home,
+                forced_policy: None,
+                split_home: None,
+                former_groups: Vec::new(),
+            },
+        );
     }
     Ok(all)
 }

@@ -7,21 +7,30 @@
 //!   an old store, so it keeps the pause until the nodes have shown whether there was a swap.
 //! * The swap uses up a group id, so a node that has seen it rejects a map from before it.
 //! * A step that changes a split changes nothing else, so that it fits one transaction.
+//! * A staging namespace is never synced, and has no home and no assignments to syncers.
 //!
-//! Submodules: the checks before a split (`start`), PD's own decisions (`advance`), and notices and
-//! problems (`status`).
+//! Submodules: the checks before a split (`start`) and before a synced namespace's swap
+//! (`conditions`), PD's own decisions (`advance`), notices and problems (`status`, `recent`), and
+//! the record of a split of all clusters (`return_home`).
 
 mod advance;
+mod conditions;
+mod recent;
+mod return_home;
 mod start;
 mod status;
 
 use super::durable::GroupRecord;
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
-    NamespaceInfo, OperationKind, OperationState, SchedulePlan, SplitProgress, SplitRequest,
+    FormerGroups, NamespaceInfo, OperationKind, OperationState, SchedulePlan, SplitProgress,
+    SplitRequest,
 };
-use flotilla_topology::ids::{Epoch, NamespaceId};
+use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
 use flotilla_topology::policy::{FormatLevel, Split, SplitPhase};
+
+pub use conditions::{PeerCopies, PeerCopy};
+pub(super) use recent::RecentSwap;
 
 /// How long a split counts as active after its last request or its swap.
 const ACTIVE_MS: u64 = 120_000;
@@ -36,10 +45,20 @@ pub(super) struct SplitActivity {
     progress: Option<SplitProgress>,
     /// When this leader began the latest pause, by its own clock and by the wall clock.
     paused_ms: Option<(u64, u64)>,
+    /// The home and the mesh at that time.
+    basis: conditions::PauseBasis,
 }
 
 fn plan(changed: bool, lines: Vec<String>) -> Done {
     Done::Scheduled(SchedulePlan { changed, operation: None, lines })
+}
+
+/// The answer of a dry run, whose operation was never stored.
+fn without_operation(done: Done) -> Done {
+    match done {
+        Done::Scheduled(tried) => plan(tried.changed, tried.lines),
+        other => other,
+    }
 }
 
 impl State {
@@ -62,6 +81,11 @@ impl State {
     /// The groups of a namespace that exists, by slot.
     pub(super) fn groups_in(&self, id: NamespaceId) -> impl Iterator<Item = &GroupRecord> {
         self.groups_of_record(&self.durable.namespaces[&id])
+    }
+
+    /// Whether a group is a child before the swap, or a parent after it.
+    pub(super) fn is_in_staging(&self, group: GroupId) -> bool {
+        self.durable.groups.get(&group).is_some_and(|it| self.info_of(it.namespace).is_staging())
     }
 
     fn info_of(&self, id: NamespaceId) -> &NamespaceInfo {
@@ -96,10 +120,7 @@ impl State {
         dry_run: bool,
     ) -> Result<Done, Refusal> {
         if dry_run {
-            return Ok(match self.clone().split_request(name, request, false)? {
-                Done::Scheduled(tried) => plan(tried.changed, tried.lines),
-                other => other,
-            });
+            return self.clone().split_request(name, request, false).map(without_operation);
         }
         if let Some(reason) = self.behind() {
             return Ok(Done::Behind(reason));
@@ -116,8 +137,16 @@ impl State {
         let target = self.find_namespace(name)?;
         match request {
             SplitRequest::Start { partitions, force } => {
+                if partitions > target.spec.partitions {
+                    start::check_growth(&target.spec, partitions)?;
+                    self.check_may_swap_here(&target, partitions)?;
+                }
                 self.start_split(&target, partitions, force)
             }
+            SplitRequest::Check { partitions, force } => {
+                self.clone().start_split(&target, partitions, force).map(without_operation)
+            }
+            SplitRequest::ReturnHome { to } => self.set_split_home(&target, to),
             SplitRequest::Cancel => self.cancel_split(&target),
             SplitRequest::Report { staging, .. }
             | SplitRequest::Pause { staging, .. }
@@ -135,7 +164,7 @@ impl State {
     fn continue_split(
         &mut self,
         staging: NamespaceId,
-        mut split: Split,
+        split: Split,
         request: SplitRequest,
     ) -> Result<Done, Refusal> {
         let activity = self.note_split_activity(staging);
@@ -149,15 +178,7 @@ impl State {
         let running = (split.phase == SplitPhase::Pausing).then_some(split.attempt);
         match request {
             SplitRequest::Pause { force, .. } if running.is_none() => {
-                if self.awaits_any_load() {
-                    return Ok(Done::NotYet);
-                }
-                self.check_use_allows_split(split.target, force)?;
-                // `publish` gives the changed map the next epoch.
-                split.attempt = Epoch(self.durable.counters.epoch.0 + 1);
-                self.store_split(staging, split, SplitPhase::Pausing);
-                let now = (self.live.now_ms, self.live.wall_ms);
-                self.note_split_activity(staging).paused_ms = Some(now);
+                return self.begin_pause(staging, split, force);
             }
             SplitRequest::Resume { attempt, .. } if running == Some(attempt) => {
                 self.store_split(staging, split, SplitPhase::Copying);
@@ -171,16 +192,47 @@ impl State {
                 self.remove_namespace(staging);
             }
             SplitRequest::Swap { attempt, .. } if running == Some(attempt) => {
-                self.swap_groups(staging, split);
+                match self.is_pause_void(staging, split) {
+                    true => self.store_split(staging, split, SplitPhase::Copying),
+                    false => self.swap_groups(staging, split),
+                }
             }
             _ => {}
         }
         Ok(Done::Map)
     }
 
+    fn begin_pause(
+        &mut self,
+        staging: NamespaceId,
+        mut split: Split,
+        force: bool,
+    ) -> Result<Done, Refusal> {
+        if self.awaits_any_load() {
+            return Ok(Done::NotYet);
+        }
+        let partitions = self.info_of(staging).spec.partitions;
+        self.check_may_swap_here(self.info_of(split.target), partitions)?;
+        self.check_use_allows_split(split.target, force)?;
+        let waits = self.pause_waits(staging, split.target);
+        if !waits.is_empty() {
+            return Ok(plan(false, waits));
+        }
+        // `publish` gives the changed map the next epoch.
+        split.attempt = Epoch(self.durable.counters.epoch.0 + 1);
+        self.store_split(staging, split, SplitPhase::Pausing);
+        let (now, basis) = ((self.live.now_ms, self.live.wall_ms), self.pause_basis(split.target));
+        let activity = self.note_split_activity(staging);
+        (activity.paused_ms, activity.basis) = (Some(now), basis);
+        Ok(Done::Map)
+    }
+
     fn cancel_split(&mut self, target: &NamespaceInfo) -> Result<Done, Refusal> {
         let (name, partitions) = (&target.spec.name, target.spec.partitions);
         let Some((staging, split)) = self.split_of(target.id) else {
+            if self.durable.namespaces[&target.id].split_home.is_some() {
+                return self.set_split_home(target, None);
+            }
             let line = format!("namespace `{name}` is not being split: nothing changes");
             return Ok(plan(false, vec![line]));
         };
@@ -196,6 +248,7 @@ impl State {
                 .map_or(Ok(Done::NotYet), |it| Err(Refusal(it)));
         }
         self.drop_staging(staging, split);
+        self.store_split_home(target.id, None);
         let line = format!(
             "the split of namespace `{name}` is cancelled: its new groups are deleted, and it \
              keeps its data in the old ones"
@@ -228,7 +281,23 @@ impl State {
         record.expect("a split is read from this record").info.options.split = Some(split);
     }
 
+    /// The checkpoint of an earlier rewind has the parents' rows, but not their slots.
+    fn record_former_groups(&mut self, namespace: NamespaceId) {
+        let replaced_in = self.durable.meta.incarnation;
+        let record = self.durable_mut().namespaces.get_mut(&namespace);
+        if let Some(record) = record.filter(|it| it.home.is_some()) {
+            let (first, partitions) = (record.first_group, record.info.spec.partitions);
+            record.former_groups.push(FormerGroups { namespace, replaced_in, first, partitions });
+        }
+    }
+
+    pub(super) fn former_groups(&self) -> Vec<FormerGroups> {
+        self.durable.namespaces.values().flat_map(|it| &it.former_groups).copied().collect()
+    }
+
     fn swap_groups(&mut self, staging: NamespaceId, split: Split) {
+        self.note_swap(split.target);
+        self.record_former_groups(split.target);
         let before = self.durable.clone();
         let durable = self.durable_mut();
         for (from, to) in [(staging, split.target), (split.target, staging)] {
@@ -239,10 +308,11 @@ impl State {
             record.info.options.colocated = false;
             let groups = durable.groups.range_mut(source.first_group..);
             for (_, group) in groups.take(source.info.spec.partitions as usize) {
-                group.namespace = to;
+                (group.namespace, group.tenure) = (to, None);
             }
         }
         durable.counters.group += 1;
+        self.assign_children(split.target);
         self.end_split_operation(split, OperationState::Done, "");
         self.store_split(staging, split, SplitPhase::Swapped);
         self.note_split_activity(staging);
@@ -299,9 +369,10 @@ impl State {
     }
 
     fn finish_or_cancel(&self, staging: NamespaceId, split: Split) -> String {
+        let scope = if self.home_of(split.target).is_some() { " --all-clusters" } else { "" };
         format!(
-            "finish the split with `flotilla namespace split {0} --partitions {1} --yes`, or \
-             cancel it with `flotilla namespace split {0} --cancel`",
+            "finish the split with `flotilla namespace split {0} --partitions {1}{scope} --yes`, \
+             or cancel it with `flotilla namespace split {0} --cancel`",
             self.info_of(split.target).spec.name,
             self.info_of(staging).spec.partitions
         )

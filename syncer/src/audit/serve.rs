@@ -5,7 +5,7 @@ use super::Audits;
 use crate::inbound::owners;
 use crate::link::accept::OpenedAudit;
 use crate::local::leaders::{Leaders, MapWatch};
-use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
+use crate::local::{Failure, RETRY_FIRST, RETRY_LAST, splits};
 use crate::wire::Message;
 use crate::wire::audit::{AuditMessage, Part};
 use flotilla_base::backoff::Backoff;
@@ -72,7 +72,12 @@ pub async fn sample(leaders: &Leaders, request: SampleRequest) -> Result<DigestS
             payload,
             SAMPLE_DEADLINE,
         );
-        match asked.await {
+        let answer = asked.await;
+        // A sample must be current, and the children may have taken over from a frozen group.
+        if leaders.map().is_some_and(|map| splits::may_be_frozen(&map, group)) {
+            return Err(format!("group {group} is being split"));
+        }
+        match answer {
             Ok(sample) => return Ok(sample),
             Err(Failure::Refused(reason)) => return Err(reason),
             Err(Failure::Again) if began.elapsed() > LEADER_TIMEOUT => {

@@ -1,7 +1,7 @@
 //! The receiving side of a full sync: forwards each step to the leaders of the local groups that
 //! own the slots, and replies once they have committed it.
 
-use crate::inbound::{COMMIT_BYTES_PER_SECOND, admit};
+use crate::inbound::{COMMIT_BYTES_PER_SECOND, admit, owners_changed};
 use crate::link::LinkError;
 use crate::link::accept::OpenedFullSync;
 use crate::link::stream::Wire;
@@ -23,6 +23,7 @@ use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -53,9 +54,15 @@ pub async fn run(opened: OpenedFullSync, leaders: Leaders, map: MapWatch, mesh: 
         }
     };
     tracing::info!(%from, source = %group, at = %cut.position, "incoming full sync started");
-    let rejoining = false;
+    let (rejoining, admitted) = (false, targets.clone());
     let mut receiving = Receiving { origin, group, slots, id, targets, leaders, wire, rejoining };
-    let ended = receiving.serve(cut).await;
+    let ended = tokio::select! {
+        ended = receiving.serve(cut) => ended,
+        () = owners_changed(&map, &namespace, slots, &admitted) => {
+            let later = RefusalKind::Busy.marker();
+            Err(ReceiveError::Refused(format!("the receiving groups have changed: {later}")))
+        }
+    };
     match ended {
         Ok(()) => {
             tracing::info!(%from, source = %group, "incoming full sync finished");

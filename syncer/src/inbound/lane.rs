@@ -8,7 +8,7 @@
 //! skipped: acknowledgements, tokens and garbage collection need the cursor of every target.
 
 use super::receiver::Action;
-use crate::local::{RETRY_FIRST, RETRY_LAST};
+use crate::local::{PROMPT_RETRIES_FOR, RETRY_FIRST, RETRY_LAST};
 use crate::wire::{BATCH_BYTES_MAX, Batch};
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::sync::{RemoteBatch, RemoteEffect};
@@ -50,6 +50,8 @@ pub(super) struct Lane {
     pub round: u64,
     pub retry_at: Option<Instant>,
     backoff: Backoff,
+    /// Until then, the pause between retries does not grow.
+    prompt_until: Option<Instant>,
 }
 
 impl Lane {
@@ -66,7 +68,28 @@ impl Lane {
             round: 0,
             retry_at: None,
             backoff: Backoff::new(RETRY_FIRST, RETRY_LAST),
+            prompt_until: None,
         }
+    }
+
+    /// The lane of a child of the target, which has inherited its cursor. `None` unless the target
+    /// owns all of `slots`.
+    pub fn for_child(&self, target: GroupId, slots: SlotRange) -> Option<Lane> {
+        if !self.slots.contains(slots.first) || !self.slots.contains(slots.last) {
+            return None;
+        }
+        let mut lane = Lane { cursor: self.cursor, ..Lane::new(target, slots) };
+        for (part, _) in &self.queue {
+            let (vector, effects) = (part.vector.clone(), lane.own_effects(&part.effects));
+            lane.enqueue(RemoteBatch { target, vector, effects, ..**part });
+        }
+        Some(lane)
+    }
+
+    /// Ends the pause after a failure and keeps the next ones short: the target is about to open.
+    pub fn retry_promptly(&mut self, now: Instant) {
+        self.prompt_until = Some(now + PROMPT_RETRIES_FOR);
+        self.retry_at = self.retry_at.map(|_| now);
     }
 
     /// `position` is the end of the latest batch.
@@ -111,7 +134,6 @@ impl Lane {
 
     /// Queues the effects of a batch that belong to the target's slots.
     pub fn push(&mut self, batch: &Batch) {
-        let mine = |effect: &&RemoteEffect| effect.slot.is_none_or(|it| self.slots.contains(it));
         let part = RemoteBatch {
             target: self.target,
             origin: batch.origin,
@@ -122,8 +144,17 @@ impl Lane {
             closed: batch.closed,
             fence: batch.fence,
             vector: batch.vector.clone(),
-            effects: batch.effects.iter().filter(mine).cloned().collect(),
+            effects: self.own_effects(&batch.effects),
         };
+        self.enqueue(part);
+    }
+
+    fn own_effects(&self, effects: &[RemoteEffect]) -> Vec<RemoteEffect> {
+        let mine = |effect: &&RemoteEffect| effect.slot.is_none_or(|it| self.slots.contains(it));
+        effects.iter().filter(mine).cloned().collect()
+    }
+
+    fn enqueue(&mut self, part: RemoteBatch) {
         let bytes = 256 + part.effects.iter().map(|effect| 64 + effect.body.len()).sum::<usize>();
         self.bytes += bytes;
         self.queue.push_back((Arc::new(part), bytes));
@@ -148,6 +179,9 @@ impl Lane {
         let last_sent = self.calls.back().map_or(0, |(to, _)| to.index);
         self.singly_through = self.singly_through.max(last_sent);
         self.start_over();
+        if self.prompt_until.is_some_and(|until| now < until) {
+            self.backoff.reset();
+        }
         self.retry_at = Some(now + self.backoff.next_pause());
     }
 
@@ -214,6 +248,8 @@ impl Lane {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::inbound::receiver::{Event, Receiver};
+    use flotilla_group::messages::sync::BatchResult;
     use flotilla_model::entry::SequenceGuard;
     use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
     use flotilla_topology::slot::Slot;
@@ -339,5 +375,54 @@ mod tests {
         assert_eq!(spans(&mut lane, later), [(1, 2), (2, 3)]);
         lane.reached(id(3));
         assert_eq!(spans(&mut lane, later), [(3, 5)]);
+    }
+
+    #[test]
+    fn retries_are_prompt_for_a_limited_time() {
+        let (mut lane, now) = busy();
+        (0..9).for_each(|_| lane.back_off(now));
+        lane.retry_promptly(now);
+        assert_eq!(lane.deadline(), Some(now));
+        for (at, pause) in [(now, RETRY_FIRST), (now + PROMPT_RETRIES_FOR, RETRY_LAST)] {
+            (0..9).for_each(|_| lane.back_off(at));
+            assert_eq!(lane.deadline(), Some(at + pause));
+        }
+    }
+
+    fn children() -> [(GroupId, SlotRange); 2] {
+        [0, 1].map(|part| (GroupId(2 + part), SlotRange::partition(part, 2)))
+    }
+
+    #[test]
+    fn queued_batches_move_to_the_children_and_wait_for_all_of_them() {
+        let (now, parent, mut actions) = (Instant::now(), GroupId(1), Vec::new());
+        let mut receiver = Receiver::new(&[(parent, SlotRange::ALL)], &mut actions);
+        receiver.step(now, Event::Cursor { target: parent, result: Ok(id(4)) }, &mut actions);
+        for batch in [batch(4, 5, OURS, 9), batch(5, 7, THEIRS, 9)] {
+            receiver.step(now, Event::Batch(Box::new(batch), 0), &mut actions);
+        }
+        actions.clear();
+        assert!(receiver.split_targets(now, &children(), &mut actions));
+        let call = |action| match action {
+            Action::Forward { batch, .. } => (batch.target.0, batch.from, batch.effects.len()),
+            other => panic!("not a call: {other:?}"),
+        };
+        let calls: Vec<_> = actions.drain(..).map(call).collect();
+        assert_eq!(calls, [(2, id(4), 1), (3, id(4), 2)]);
+        for target in [1, 2, 3].map(GroupId) {
+            assert_eq!(actions, []);
+            let result = Ok(BatchResult::Accepted { cursor: id(7) });
+            receiver.step(now, Event::Answer { target, round: 0, result }, &mut actions);
+        }
+        assert_eq!(actions, [Action::SendAck(id(7), 0)]);
+        assert!(!receiver.split_targets(now, &[(GroupId(9), SlotRange::ALL)], &mut actions));
+    }
+
+    #[test]
+    fn children_are_asked_for_a_cursor_that_their_parent_has_not_reported() {
+        let mut receiver = Receiver::new(&[(GroupId(1), SlotRange::ALL)], &mut Vec::new());
+        let mut actions = Vec::new();
+        assert!(receiver.split_targets(Instant::now(), &children(), &mut actions));
+        assert_eq!(actions, children().map(|(child, _)| Action::Ask(child)));
     }
 }

@@ -1,23 +1,26 @@
 //! The I/O loop around one `Receiver`: reads the stream of one remote group, splits it among the
 //! local groups that own its slots, and replies to the sender.
 
+mod current_owners;
 mod dependency;
 mod lane;
 pub(crate) mod receiver;
+
+pub use current_owners::{owners_changed, with_owners};
 
 use crate::inbound::receiver::{Action, Event, Receiver};
 use crate::link::LinkError;
 use crate::link::accept::Opened;
 use crate::link::stream::Wire;
-use crate::local::Failure;
 use crate::local::leaders::{Leaders, MapWatch};
 use crate::local::mesh::Mesh;
+use crate::local::{Failure, splits};
 use crate::wire::{Batch, Message, Shape};
 use flotilla_base::clock;
 use flotilla_group::messages::sync::{BatchResult, CursorsRequest, RemoteBatch};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{GroupId, LogId, Origin};
+use flotilla_topology::ids::{GroupId, LogId, NamespaceId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use futures::future::{BoxFuture, OptionFuture};
@@ -154,12 +157,12 @@ pub async fn admit(
     (namespace, slots, shape): (&str, SlotRange, Shape),
     source: (Origin, GroupId),
 ) -> Result<Vec<(GroupId, SlotRange)>, String> {
-    let found = owners(map, namespace, slots)?;
-    map.borrow().iter().try_for_each(|map| check_shape(map, namespace, shape))?;
-    match mesh.refuses(leaders, source, &found).await {
-        Some(reason) => Err(reason),
-        None => Ok(found),
-    }
+    let check = move |found: Vec<(GroupId, SlotRange)>| async move {
+        map.borrow().iter().try_for_each(|map| check_shape(map, namespace, shape))?;
+        let refusal = mesh.refuses(leaders, (source.0, source.1, slots), &found).await;
+        refusal.map_or(Ok(found), Err::<_, String>)
+    };
+    with_owners(map, namespace, slots, check).await?
 }
 
 /// Serves a stream until it ends. A group may have two streams at once, if its sender reconnected
@@ -167,6 +170,7 @@ pub async fn admit(
 pub async fn run(opened: Opened, leaders: Leaders, map: MapWatch, mesh: Mesh, budget: Budget) {
     let source = (opened.origin, opened.group);
     let wanted = (opened.namespace.as_str(), opened.slots, opened.shape);
+    let namespace_id = leaders.map().and_then(|map| Some(map.namespace_named(wanted.0)?.id));
     let admitted = admit(&map, &leaders, &mesh, wanted, source).await;
     let targets = match admitted {
         Ok(targets) => targets,
@@ -179,14 +183,30 @@ pub async fn run(opened: Opened, leaders: Leaders, map: MapWatch, mesh: Mesh, bu
     let (answers, queue) = mpsc::unbounded_channel();
     let (source, namespace) = ((opened.origin, opened.group, opened.slots), opened.namespace);
     let (wire, share) = (opened.wire, Share { budget, bytes: 0 });
-    let inbound = Inbound { source, namespace, targets, wire, leaders, answers, share };
+    let inbound = Inbound {
+        source,
+        namespace,
+        namespace_id,
+        shape: opened.shape,
+        targets,
+        is_paused: false,
+        wire,
+        leaders,
+        answers,
+        share,
+    };
     inbound.run(queue, map).await;
 }
 
 struct Inbound {
     source: (Origin, GroupId, SlotRange),
     namespace: String,
+    /// A split keeps the id. A namespace that is created again gets another.
+    namespace_id: Option<NamespaceId>,
+    shape: Shape,
     targets: Vec<(GroupId, SlotRange)>,
+    /// The last map showed the targets in the pause of a split.
+    is_paused: bool,
     wire: Wire,
     leaders: Leaders,
     /// Bounded by the lanes' in-flight requests.
@@ -198,6 +218,7 @@ impl Inbound {
     async fn run(mut self, mut answers: mpsc::UnboundedReceiver<Event>, mut map: MapWatch) {
         let mut actions = Vec::new();
         let mut receiver = Receiver::new(&self.targets, &mut actions);
+        map.mark_changed(); // a split may have paused the targets already
         let mut awaited: Option<BoxFuture<'static, Result<(), String>>> = None;
         loop {
             self.share.hold(receiver.bytes());
@@ -237,7 +258,7 @@ impl Inbound {
                     if changed.is_err() {
                         return;
                     }
-                    if !self.same_targets(&map) {
+                    if !self.follow_map(&mut receiver, &mut actions) {
                         return self.refuse("target groups changed: reopen the stream".into());
                     }
                     continue;
@@ -253,10 +274,21 @@ impl Inbound {
         }
     }
 
-    fn same_targets(&self, map: &MapWatch) -> bool {
-        let map = map.borrow();
-        let found = map.as_ref().map(|map| targets(map, &self.namespace, self.source.2));
-        found.is_none_or(|found| found.as_ref() == Ok(&self.targets))
+    /// Follows the targets through a split. Returns false if they have changed in another way.
+    fn follow_map(&mut self, receiver: &mut Receiver, actions: &mut Vec<Action>) -> bool {
+        let Some(map) = self.leaders.map() else { return true };
+        let Ok(found) = targets(&map, &self.namespace, self.source.2) else { return false };
+        let is_paused = found.iter().any(|(group, _)| splits::may_be_frozen(&map, *group));
+        if std::mem::replace(&mut self.is_paused, is_paused) && !is_paused {
+            receiver.retry_promptly(Instant::now());
+        }
+        if found == self.targets {
+            return true;
+        }
+        self.targets = found;
+        map.namespace_named(&self.namespace).map(|info| info.id) == self.namespace_id
+            && check_shape(&map, &self.namespace, self.shape).is_ok()
+            && receiver.split_targets(Instant::now(), &self.targets, actions)
     }
 
     fn take(&self, message: Result<Message, LinkError>) -> Result<Event, LinkError> {
@@ -378,7 +410,8 @@ impl Inbound {
 mod tests {
     use super::*;
     use flotilla_topology::api::{GroupInfo, NamespaceInfo, NamespaceSpec};
-    use flotilla_topology::ids::{ClusterId, NamespaceId};
+    use flotilla_topology::ids::ClusterId;
+    use futures::FutureExt;
 
     fn map(partitions: u32, synced: bool) -> ClusterMap {
         let spec = NamespaceSpec { name: "default".into(), partitions, replicas: 1, synced };
@@ -459,5 +492,20 @@ mod tests {
         holed.groups.pop();
         assert!(targets(&holed, "default", SlotRange::ALL).is_err());
         assert!(targets(&holed, "default", SlotRange::partition(0, 4)).is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_request_that_waits_for_a_parent_moves_to_its_children() {
+        let (maps, watched) = tokio::sync::watch::channel(Some(Arc::new(map(1, true))));
+        let work = |found: Vec<(GroupId, SlotRange)>| async move {
+            if found.len() == 1 {
+                std::future::pending::<()>().await;
+            }
+            found.len()
+        };
+        let mut asked = Box::pin(with_owners(&watched, "default", SlotRange::ALL, work));
+        assert_eq!((&mut asked).now_or_never(), None);
+        maps.send_replace(Some(Arc::new(map(4, true))));
+        assert_eq!(asked.now_or_never(), Some(Ok(4)));
     }
 }

@@ -107,6 +107,9 @@ impl Receiver {
         }
         let acked_before = self.acked;
         match event {
+            // A late answer from the parent of a split.
+            Event::Cursor { target, .. } | Event::Answer { target, .. }
+                if self.lanes.iter().all(|lane| lane.target != target) => {}
             Event::Cursor { target, result } => self.cursor(now, target, result, actions),
             Event::Batch(batch, wall_ms) => self.batch(now, *batch, wall_ms, actions),
             Event::Answer { target, round, result } => {
@@ -115,6 +118,31 @@ impl Receiver {
             Event::Tick => self.tick(now, actions),
         }
         self.assert_invariants(acked_before);
+    }
+
+    /// Replaces the targets by their `children` after a split, without involving the sender.
+    /// Returns false, and changes nothing, unless each child lies within one target.
+    pub fn split_targets(
+        &mut self,
+        now: Instant,
+        children: &[(GroupId, SlotRange)],
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        let lanes = children.iter().map(|&(child, slots)| {
+            self.lanes.iter().find_map(|parent| parent.for_child(child, slots))
+        });
+        let Some(lanes) = lanes.collect::<Option<Vec<Lane>>>() else { return false };
+        self.lanes = lanes;
+        let unknown = self.lanes.iter().filter(|lane| lane.cursor.is_none());
+        actions.extend(unknown.map(|lane| Action::Ask(lane.target)));
+        self.retry_promptly(now);
+        self.step(now, Event::Tick, actions);
+        true
+    }
+
+    /// Shortens the pauses between retries, because the targets are about to open or thaw.
+    pub fn retry_promptly(&mut self, now: Instant) {
+        self.lanes.iter_mut().for_each(|lane| lane.retry_promptly(now));
     }
 
     /// These hold whatever the sender sends: duplicates and batches after a gap are never queued.

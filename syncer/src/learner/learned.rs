@@ -33,9 +33,9 @@ pub struct Learned {
     pub bytes: usize,
     /// When the entry was evaluated, by its timestamp; 0 if it originated in another cluster.
     pub evaluated_ms: u64,
-    /// Whether peers wait for this range, because it has effects or a tick. Other ranges are sent
-    /// with the next urgent one: shipping them alone would make two clusters answer each other
-    /// forever.
+    /// Whether peers wait for this range, because it has effects, a tick or a step of a split.
+    /// Other ranges are sent with the next urgent one: shipping them alone would make two clusters
+    /// answer each other forever.
     pub urgent: bool,
 }
 

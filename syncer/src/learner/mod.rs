@@ -180,6 +180,13 @@ impl ChangeCapture {
                     body,
                 });
             }
+            // A rewind to a copy from before a split deletes the cursors of its children.
+            if let RowOp::Delete { key } = op
+                && key.first() == Some(&keys::CURSOR)
+            {
+                self.cursors.retain(|(origin, group), _| keys::cursor(*origin, *group) != *key);
+                moved = true;
+            }
             let RowOp::Put { key, value, parts } = op else { continue };
             if let Some(hlc) =
                 rollback_detection::id_in_row(key, value).map_err(|e| self.unreadable(id, &e))?
@@ -201,6 +208,8 @@ impl ChangeCapture {
             } else if key[..] == [keys::DEPENDENCY] {
                 to.bytes += value.len() + 64;
                 to.effects.push(RemoteEffect { index: id.index, slot: None, body: value.clone() });
+            } else if key[..] == [keys::SPLIT] {
+                to.urgent = true; // a split waits until the peers have the timestamp of its freeze
             } else if own {
                 let effect = effect_of(entry.header.origin, key, value, Parts(*parts))
                     .map_err(|error| self.unreadable(id, &error))?;

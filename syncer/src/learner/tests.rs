@@ -172,3 +172,22 @@ fn nothing_is_shipped_after_a_raft_snapshot() {
     apply(&mut capture, vec![Body::Blank, entry(OWN, 1, 10, vec![put(5, 10)])]);
     assert!(events.try_recv().is_err());
 }
+
+#[test]
+fn a_freeze_is_shipped_at_once_with_its_timestamp_and_without_its_row() {
+    let (mut capture, mut events, _) = capture(Position::default());
+    let freeze = RowOp::Put { key: keys::single(keys::SPLIT), value: Bytes::new(), parts: 0 };
+    apply(&mut capture, vec![Body::Blank, entry(OWN, 1, 10, vec![freeze])]);
+    let last = received(&mut events).pop().unwrap();
+    assert!(last.urgent && last.effects.is_empty());
+    assert_eq!(last.at.closed, stamp(OWN, 10));
+}
+
+#[test]
+fn a_deleted_cursor_no_longer_counts() {
+    let (mut capture, _events, _) = capture(Position::default());
+    apply(&mut capture, vec![Body::Blank, entry(OTHER, 1, 10, vec![cursor_row(OTHER, 10)])]);
+    let delete = RowOp::Delete { key: keys::cursor(OTHER, GroupId(4)) };
+    apply(&mut capture, vec![entry(OTHER, 2, 11, vec![delete])]);
+    assert!(capture.at.vector.is_empty());
+}

@@ -5,7 +5,7 @@
 //! as its leader stays the same. After a leader change, callers that depend on order must start
 //! over.
 
-use crate::local::{Failure, RETRY_FIRST, RETRY_LAST};
+use crate::local::{Failure, PROMPT_RETRIES_FOR, RETRY_FIRST, RETRY_LAST, splits};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::codec::WireValue;
@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -143,12 +143,16 @@ impl Leaders {
         payload: Bytes,
         deadline: Duration,
     ) -> Result<T, String> {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_LAST);
+        let (began, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_LAST));
         loop {
             match self.ask(group, Class::Control, kind, payload.clone(), deadline).await {
                 Ok(outcome) => return Ok(outcome),
                 Err(Failure::Refused(reason)) => return Err(reason),
                 Err(Failure::Again) => tokio::time::sleep(backoff.next_pause()).await,
+            }
+            let opens_soon = self.map().is_some_and(|map| splits::may_open_soon(&map, group));
+            if opens_soon && began.elapsed() < PROMPT_RETRIES_FOR {
+                backoff.reset();
             }
         }
     }

@@ -10,6 +10,8 @@
 
 use crate::local::leaders::Leaders;
 use flotilla_group::messages::sync::CursorsRequest;
+use flotilla_group::sync::full::import_request::SourceWatermark;
+use flotilla_group::sync::rollback_detection::{History, HistoryRequest};
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
@@ -20,6 +22,9 @@ use std::time::Duration;
 
 /// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
+
+/// A remote group and its slots.
+type Source = (Origin, GroupId, SlotRange);
 
 /// A peer, and its view of the mesh.
 pub struct MeshPeer {
@@ -114,11 +119,11 @@ impl Mesh {
     }
 
     /// Why a remote group is refused, if its mesh is incomplete and no target has received from it
-    /// yet.
+    /// or from its parent yet.
     pub async fn refuses(
         &self,
         leaders: &Leaders,
-        (origin, source): (Origin, GroupId),
+        (origin, source, slots): Source,
         targets: &[(GroupId, SlotRange)],
     ) -> Option<String> {
         let reason = self.0(origin.cluster)?;
@@ -132,9 +137,29 @@ impl Mesh {
                 Ok(_) => return None,
                 Err(reason) => return Some(reason),
             }
+            if has_heard_parent(leaders, *group, (origin, source, slots)).await {
+                return None;
+            }
         }
         Some(reason)
     }
+}
+
+/// Whether a local group has received from a group that `source` may have been split from.
+async fn has_heard_parent(leaders: &Leaders, group: GroupId, source: Source) -> bool {
+    let (origin, _, slots) = source;
+    if slots == SlotRange::ALL {
+        return false;
+    }
+    let payload = HistoryRequest { group, peer: Some(origin.cluster) }.encode();
+    let history: Result<History, String> =
+        leaders.ask_until_answered(group, kinds::LINK_HISTORY, payload, ASK_DEADLINE).await;
+    history.is_ok_and(|it| it.heard.iter().any(|heard| may_be_parent(heard, source)))
+}
+
+fn may_be_parent(heard: &SourceWatermark, (origin, group, slots): Source) -> bool {
+    let covers = heard.slots.contains(slots.first) && heard.slots.contains(slots.last);
+    heard.origin == origin && heard.group < group && covers && heard.slots != slots
 }
 
 #[cfg(test)]
@@ -206,5 +231,19 @@ mod tests {
         assert_eq!(of(&silent, 3), "", "a peer that has not answered shows no gap");
         let fenced = [seen(2, false, Some(&[1])), seen(3, true, Some(&[1]))];
         assert_eq!(of(&fenced, 3), "", "a fenced peer does not count");
+    }
+
+    #[test]
+    fn only_an_earlier_and_wider_group_of_the_same_incarnation_admits_a_child() {
+        let origin = |number| Origin { cluster: ClusterId(2), incarnation: Incarnation(number) };
+        let (slots, closed) = (SlotRange::partition(0, 2), Default::default());
+        let heard = SourceWatermark { origin: origin(1), group: GroupId(5), slots, closed };
+        let admits = |incarnation, group, part, of| {
+            let slots = SlotRange::partition(part, of);
+            may_be_parent(&heard, (origin(incarnation), GroupId(group), slots))
+        };
+        assert!(admits(1, 9, 1, 4));
+        assert!(!admits(2, 9, 1, 4) && !admits(1, 3, 1, 4));
+        assert!(!admits(1, 9, 2, 4) && !admits(1, 9, 0, 2));
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod leaders;
 pub(crate) mod mesh;
+pub(crate) mod splits;
 
 use std::time::Duration;
 
@@ -10,6 +11,10 @@ pub const RETRY_FIRST: Duration = Duration::from_millis(20);
 
 /// The longest backoff pause after a leader could not be reached. An election takes about a second.
 pub const RETRY_LAST: Duration = Duration::from_millis(320);
+
+/// For this long, retries to a group that a split is about to open or thaw do not back off. A
+/// home's writes wait for them, and by default go on alone after this time.
+pub const PROMPT_RETRIES_FOR: Duration = Duration::from_secs(2);
 
 /// Why a request to a leader failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

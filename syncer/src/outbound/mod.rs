@@ -7,6 +7,7 @@ pub(crate) mod shipper;
 mod slow_peer;
 mod status;
 mod stream;
+mod succession;
 mod traffic;
 mod unsent;
 
@@ -31,6 +32,7 @@ use crate::wire::Message;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::clock;
 use flotilla_base::ticks::next_tick;
+use flotilla_group::sync::succession::Succession;
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId};
 use flotilla_topology::policy::FormatLevel;
@@ -73,6 +75,8 @@ pub struct LinkStart {
     /// The peer is unreachable or paused, and the learner starts past its cursor: see
     /// [`Event::Detach`].
     pub detached: bool,
+    /// How the group's log continues its parent's, if it is the child of a split.
+    pub succession: Option<Succession>,
     /// Whether the group's learner keeps up.
     pub following: Following,
 }
@@ -190,9 +194,10 @@ impl Outbound {
         let unsent = Unsent::new(&begin, (now, clock::wall_ms()));
         let acknowledged = begin.had.as_ref().filter(|_| begin.lacks_since.is_none());
         let acknowledged = acknowledged.map_or(LogId::default(), |had| had.id);
+        let succession = begin.succession_for(route.origin);
         let mut shipper = Shipper::new(begin.base, now);
         if let Some(had) = &begin.had {
-            shipper = shipper.with_acked(had, begin.lacks_since);
+            shipper = shipper.with_acked(had, begin.lacks_since).with_succession(succession);
         }
         if begin.detached {
             shipper.step(now, Event::Detach, &mut Vec::new());
@@ -277,7 +282,7 @@ impl Outbound {
                 },
                 opened = opened(&mut self.opening) => {
                     self.opened(opened);
-                    if self.is_returning() {
+                    if self.is_returning() || self.shipper.offers_succession() {
                         publish_at = Instant::now(); // PD waits for this to count the peer as live
                     }
                 }
@@ -488,7 +493,11 @@ impl Outbound {
             Ok(Message::Refused { reason }) => {
                 tracing::warn!(group = %route.group, peer = %route.peer_name, %reason, "refused");
                 self.diverged = None;
+                let had_offered = self.shipper.offers_succession();
                 self.step(Event::Refused(reason.clone()));
+                if had_offered && !self.shipper.offers_succession() {
+                    self.unsent.reached(0); // the peer lacks writes of the parent
+                }
                 self.lost(reason);
             }
             Ok(other) => self.lost(format!("unexpected message from the receiver: {other:?}")),
@@ -503,9 +512,16 @@ impl Outbound {
             return self.diverge(diverged);
         }
         self.diverged = None;
-        self.unsent.reached(cursor.index);
-        if cursor == LogId::default() && self.needs_initial_full_sync() {
-            self.full_sync.need();
+        match self.sends_succession(cursor) {
+            Some(true) => {}
+            Some(false) => {
+                self.unsent.reached(cursor.index);
+                if cursor == LogId::default() && self.needs_initial_full_sync() {
+                    self.shipper.abandon_succession();
+                    self.full_sync.need();
+                }
+            }
+            None => return self.lost("the peer has not reported its format level yet".into()),
         }
         let full_sync_first = self.waits_for_full_sync();
         if full_sync_first {

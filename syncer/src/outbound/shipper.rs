@@ -20,12 +20,14 @@
 //! upgraded.
 
 mod status;
+mod succession;
 
 pub use status::Backlog;
 
 use crate::learner::learned::{Learned, Position};
 use flotilla_group::messages::sync::RemoteEffect;
 use flotilla_group::sync::home::notice::Dependency;
+use flotilla_group::sync::succession::Succession;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
 use flotilla_topology::refusal::RefusalKind;
@@ -146,6 +148,8 @@ pub struct Shipper {
     foreign: Option<LogId>,
     /// The latest local timestamp that the receiver is known to have, in milliseconds.
     had_ms: u64,
+    /// Set until the receiver has a cursor of this group, or turns out to need a full sync.
+    succession: Option<Succession>,
     flights: VecDeque<Flight>,
     flight_bytes: usize,
     last_progress: Instant,
@@ -169,6 +173,7 @@ impl Shipper {
             stalled: false,
             foreign: None,
             had_ms: 0,
+            succession: None,
             flights: VecDeque::new(),
             flight_bytes: 0,
             last_progress: now,
@@ -196,6 +201,7 @@ impl Shipper {
             Event::Jumped(to) => self.jumped(to, actions),
             Event::Detach => self.detach(),
             Event::FullSyncDone => {
+                self.succession = None;
                 self.stop(LinkState::Disconnected, "full sync finished, opening the stream".into())
             }
             Event::LinkUp(cursor) => self.link_up(now, cursor, actions),
@@ -221,6 +227,7 @@ impl Shipper {
                     Some(RefusalKind::MissingPatchBase | RefusalKind::NeedsFullSync)
                 ) =>
             {
+                self.abandon_succession();
                 self.stop(LinkState::NeedsMerge, reason);
             }
             Event::Refused(reason) => self.stop(LinkState::Refused, reason),
@@ -345,6 +352,8 @@ impl Shipper {
     }
 
     fn link_up(&mut self, now: Instant, cursor: LogId, actions: &mut Vec<Action>) {
+        self.succession.take_if(|_| cursor.index > 0);
+        let cursor = self.succession.map_or(cursor, |succession| succession.start);
         if self.foreign == Some(cursor) {
             let detail = format!("the receiver is at {cursor}, which is not in our log");
             return self.stop(LinkState::Refused, detail);
@@ -387,7 +396,8 @@ impl Shipper {
                 actions,
             );
         }
-        if cursor.index <= self.cursor.index {
+        let has_succeeded = self.succession.take_if(|it| it.start == cursor).is_some();
+        if cursor.index <= self.cursor.index && !has_succeeded {
             return;
         }
         (self.last_progress, self.stalled) = (now, false);
@@ -420,6 +430,7 @@ impl Shipper {
                 format!("the receiver fell back to {cursor}, but our log starts after {base}");
             return self.stop(LinkState::NeedsMerge, detail);
         }
+        self.succession = None;
         self.detail = format!("rewound to {cursor}, which is all that the receiver has");
         self.cursor = cursor;
         self.sent = cursor;
@@ -480,6 +491,9 @@ impl Shipper {
 
     /// Whether the window has space and the unsent entries justify a batch.
     fn waits_to_send(&self) -> bool {
+        if self.succession.is_some() {
+            return self.up && self.flights.is_empty();
+        }
         let has_space = self.flights.len() < WINDOW_BATCHES && self.flight_bytes < WINDOW_BYTES;
         let silent = self.committed_at().index.saturating_sub(self.sent.index);
         self.up && has_space && (silent >= SILENT_ENTRIES_MAX || self.unsent().any(|e| e.urgent))
@@ -494,7 +508,7 @@ impl Shipper {
             if self.flights.is_empty() {
                 self.last_progress = now; // the stall timeout starts with the first batch
             }
-            let outgoing = self.pack();
+            let outgoing = self.pack_succession().unwrap_or_else(|| self.pack());
             actions.push(Action::Send(outgoing));
         }
     }

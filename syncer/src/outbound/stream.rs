@@ -12,6 +12,7 @@ use crate::route::Route;
 use crate::wire::{Batch, HOMES_VERSION, Message, PACKED_VERSION};
 use flotilla_base::clock;
 use flotilla_group::sync::home::notice::Dependency;
+use flotilla_group::sync::succession::Succession;
 use flotilla_topology::policy::FormatLevel;
 use futures::future::try_join;
 use std::sync::Arc;
@@ -96,7 +97,7 @@ impl Outbound {
         let map =
             self.leaders.as_ref()?.map().filter(|_| *link.level.lock() >= FormatLevel::THREE)?;
         let group = map.group(mark.group)?;
-        let info = map.namespace(group.namespace)?;
+        let info = map.owner_of(group)?;
         Some(Message::After { namespace: info.spec.name.clone(), mark })
     }
 
@@ -136,7 +137,10 @@ impl Outbound {
             evaluated_ms,
             sent_ms,
         };
-        self.traffic.sent(from.index, sent);
+        // A succession has no evaluation time, and would distort the latencies.
+        if effects.first().is_none_or(|it| !Succession::is_one(&it.body)) {
+            self.traffic.sent(from.index, sent);
+        }
         wire.send(Message::Batch(Batch {
             origin: self.route.origin,
             group: self.route.group,

@@ -26,13 +26,16 @@ use crate::route::{FullSyncPermits, Peer, Route};
 use crate::wire::Shape;
 use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
+use flotilla_group::sync::succession::Succession;
 use flotilla_net::pd_client::PdClient;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
 use flotilla_topology::api::{Assignment, LinkStatus, PeerCluster, Standing, Transfer};
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
+use futures::future::try_join;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -122,7 +125,8 @@ pub async fn run(
     ready: impl AsyncFnOnce() -> Result<(), String>,
 ) -> String {
     let group = task.assignment.group;
-    let (base, seed, absent) = match base(&context, &task).await {
+    let found = try_join(base(&context, &task), succession(&context, group)).await;
+    let ((base, seed, absent), succession) = match found {
         Ok(found) => found,
         Err(reason) => return format!("cannot get a start position from the group: {reason}"),
     };
@@ -143,6 +147,7 @@ pub async fn run(
             lacks_since: acked.and_then(|acked| pin::had_ms(acked, context.own.cluster)),
             merged: acked.and_then(|acked| acked.merged).unwrap_or_default(),
             detached: absent.contains(&peer.id),
+            succession,
             following: following.clone(),
         };
         let ends = (&queues, &mut counters);
@@ -302,6 +307,14 @@ fn audit(
 async fn seed(context: &Context, group: GroupId) -> Result<Seed, String> {
     let request = SeedRequest { group }.encode();
     context.leaders.ask_until_answered(group, kinds::LINK_SEED, request, ASK_DEADLINE).await
+}
+
+async fn succession(context: &Context, group: GroupId) -> Result<Option<Succession>, String> {
+    if context.leaders.map().is_none_or(|map| map.level < FormatLevel::FIVE) {
+        return Ok(None);
+    }
+    let request = SeedRequest { group }.encode();
+    context.leaders.ask_until_answered(group, kinds::LINK_SUCCESSION, request, ASK_DEADLINE).await
 }
 
 /// The start position of an assignment, and the peers that start detached. If the log can serve no

@@ -4,7 +4,7 @@
 
 use super::Shared;
 use super::ports::RaftService;
-use crate::inbound::owners;
+use crate::inbound::with_owners;
 use crate::link::accept::AskedMarks;
 use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::link::stream::Wire;
@@ -171,14 +171,10 @@ pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
     if map.borrow().is_none() {
         return wire.close_with(Message::Refused { reason: "its syncer has no map yet".into() });
     }
-    // A namespace that is missing or not synced has nothing to send.
-    let groups = owners(&map, &namespace, SlotRange::ALL).unwrap_or_default();
-    let marks = try_join_all(groups.iter().map(|(group, _)| {
-        let request = MarkRequest { group: *group }.encode();
-        leaders.ask_until_answered::<WriteMark>(*group, kinds::MARK, request, ASK_DEADLINE)
-    }));
+    let marks = with_owners(&map, &namespace, SlotRange::ALL, |groups| marks_of(&leaders, groups));
     let answer = tokio::select! {
-        marks = marks => match marks {
+        // A namespace that is missing or not synced has nothing to send.
+        marks = marks => match marks.unwrap_or(Ok(Vec::new())) {
             Ok(marks) => Message::Marks(marks),
             Err(reason) if RefusalKind::of(&reason) == Some(RefusalKind::NodeTooOld) => Message::Refused { reason },
             Err(_rejoining) => Message::Marks(Vec::new()),
@@ -186,6 +182,17 @@ pub(super) async fn serve(asked: AskedMarks, leaders: Leaders, map: MapWatch) {
         _ = wire.next() => return,
     };
     wire.close_with(answer);
+}
+
+async fn marks_of(
+    leaders: &Leaders,
+    groups: Vec<(GroupId, SlotRange)>,
+) -> Result<Vec<WriteMark>, String> {
+    let marks = try_join_all(groups.into_iter().map(|(group, _)| {
+        let request = MarkRequest { group }.encode();
+        leaders.ask_until_answered::<WriteMark>(group, kinds::MARK, request, ASK_DEADLINE)
+    }));
+    marks.await
 }
 
 #[cfg(test)]

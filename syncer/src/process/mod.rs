@@ -24,6 +24,7 @@ use crate::link::accept::{self, Host};
 use crate::link::bandwidth::Limiter;
 use crate::link::dial::Dialer;
 use crate::local::leaders::{Leaders, MapWatch};
+use crate::local::splits;
 use crate::process::assignment::{Context, LinkViews, Task};
 use crate::process::config::Config;
 use crate::process::peers::{PeerSet, Peers};
@@ -62,6 +63,8 @@ const HEARTBEAT: Duration = Duration::from_millis(250);
 const BEATS_PER_LINK_REPORT: u32 = 4;
 /// Wait before PD is asked again after it failed.
 const PD_PAUSE: Duration = Duration::from_secs(1);
+/// How long assignments wait for a map with their groups before PD is asked again.
+const MAP_WAIT: Duration = Duration::from_millis(200);
 /// A group gets a new assignment at most this often: each changes the group's membership twice.
 const RENEW_PAUSE: Duration = Duration::from_secs(2);
 /// Threads for the learners' Raft tasks, which mostly wait.
@@ -286,7 +289,19 @@ impl Shared {
         self.peers.end_all();
     }
 
-    /// Keeps a dialer for each peer of the map.
+    /// Ends the assignments of a split's parents without waiting for PD's list. To a peer that has
+    /// heard from the children, a parent would look like a copy that was rolled back.
+    fn end_retired(&self, map: &ClusterMap) {
+        self.assignments.lock().retain(|group, kept| {
+            let is_retired = splits::is_retired(map, *group);
+            if is_retired {
+                kept.task.abort();
+            }
+            !is_retired
+        });
+    }
+
+    /// Keeps a dialer for each peer of the map, and stops shipping retired groups.
     async fn follow_map(self: Arc<Self>) {
         let mut map = self.map.clone();
         let mut unchecked: Vec<String> = self.options.bandwidth_to.keys().cloned().collect();
@@ -294,6 +309,7 @@ impl Shared {
             let now = map.borrow_and_update().clone();
             if let Some(now) = now {
                 self.update_peers(&now);
+                self.end_retired(&now);
                 for name in std::mem::take(&mut unchecked) {
                     if now.peers.iter().all(|peer| peer.name != name) {
                         tracing::warn!(%name, "`bandwidth_to` names a cluster that is not a peer");
@@ -400,7 +416,7 @@ impl Shared {
     /// to another syncer ends as soon as PD reports that.
     async fn watch_assignments(self: &Arc<Self>) {
         let (mut version, mut groups) = (0, Vec::new());
-        let mut peer_set = self.peers.set();
+        let (mut peer_set, mut maps) = (self.peers.set(), self.map.clone());
         loop {
             let name = self.info.name.clone();
             let answer = tokio::select! {
@@ -413,12 +429,16 @@ impl Shared {
             };
             match answer {
                 Ok(PdResponse::Assignments { version: newer, groups: wanted }) => {
+                    maps.mark_unchanged();
                     // If the map lacks a group, version 0 makes PD return the list again.
                     let complete = self.assign(&wanted);
                     groups = wanted;
                     version = if complete { newer } else { 0 };
                     if !complete {
-                        sleep(Duration::from_millis(200)).await;
+                        tokio::select! {
+                            Ok(()) = maps.changed() => {}
+                            () = sleep(MAP_WAIT) => {}
+                        }
                     }
                 }
                 Ok(_) => sleep(PD_PAUSE).await,
@@ -564,7 +584,8 @@ fn task_for(
     memory: usize,
 ) -> Option<Task> {
     let group = map.group(assignment.group)?;
-    let namespace = map.namespace(group.namespace)?;
+    // A child's assignment can arrive before the map with the swap.
+    let namespace = map.namespace(group.namespace).filter(|info| !info.is_staging())?;
     Some(Task {
         assignment: assignment.clone(),
         namespace: namespace.spec.name.clone(),

@@ -8,18 +8,25 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::{Leader, LeaderClock, Work};
+use flotilla_group::messages::backup::{Answer, SplitGate, SplitStep, Step};
+use flotilla_group::messages::exec;
+use flotilla_group::messages::transaction::Ask;
 use flotilla_group::proposer::{EntryOutcome, Proposal, Proposer};
 use flotilla_group::sync::incomplete::LossNote;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{Batch, RowWrite};
 use flotilla_model::{Parts, keys};
+use flotilla_protocol::resp::Reply;
 use flotilla_raft::{Body, Committed, Outcome};
+use flotilla_topology::api::SplitOrder;
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
+use tokio::sync::oneshot;
 
 /// Rows of a replica.
 pub type MemoryRows = BTreeMap<bytes::Bytes, bytes::Bytes>;
@@ -77,6 +84,14 @@ pub struct SimGroup {
     pub offset_ms: i64,
     /// For each full sync into it that compared only changed keys, a differing row that it left out.
     pub partial_syncs: Vec<Option<keys::RowKey>>,
+    /// Whether a split has created it.
+    pub is_child: bool,
+    /// Its role in the last map that it got, if its cluster has begun a split.
+    pub order: Option<SplitOrder>,
+    /// Whether a split has closed it.
+    pub gate: SplitGate,
+    /// The lengths of its log after its gate last opened, and before it last closed.
+    pub open_during: Range<usize>,
     term: u64,
     flying: VecDeque<Proposal>,
 }
@@ -104,6 +119,10 @@ impl SimGroup {
             observed: Vec::new(),
             offset_ms: 0,
             partial_syncs: Vec::new(),
+            is_child: false,
+            order: None,
+            gate: SplitGate::Open,
+            open_during: Range::default(),
             term: 1,
             flying: VecDeque::new(),
         }
@@ -131,6 +150,42 @@ impl SimGroup {
         let observed =
             observed.map(|observed| observed.goes_into(newest, self.flying.len() > in_flight));
         self.observed.extend(observed);
+    }
+
+    /// Whether its leader would evaluate a command now.
+    pub fn takes_commands(&self) -> bool {
+        self.gate == SplitGate::Open && !self.leader.run.is_stopped() && self.leader.run.can_take()
+    }
+
+    /// Passes its role in a split to its present and later leaders.
+    pub fn set_order(&mut self, order: SplitOrder) {
+        self.order = Some(order);
+        self.leader.set_split_order(order);
+    }
+
+    /// Evaluates a step of a split, and commits it with everything that is in flight.
+    pub fn ask_split(&mut self, clock: LeaderClock, step: SplitStep, rng: &mut SimRng) -> Answer {
+        let (before, (answer, mut outcomes)) = (self.log.len(), oneshot::channel());
+        self.submit(clock, Work::Ask { ask: Ask::Backup(Box::new(Step::Split(step))), answer });
+        self.commit_all(rng);
+        let outcome = outcomes.try_recv().unwrap_or_default().pop();
+        let Some(exec::Outcome::Done(Reply::Bulk(encoded))) = outcome else {
+            return Answer::Retry { leader: None };
+        };
+        let answer = Answer::decode(&encoded).expect("a valid answer");
+        if let Answer::Split(state) = &answer {
+            match (self.gate == SplitGate::Open, state.gate == SplitGate::Open) {
+                (false, true) => {
+                    self.open_during.start = self.log.len();
+                    // Opening picks a counter id, but simulated leaders count by incarnation.
+                    self.start_proposer();
+                }
+                (true, false) => self.open_during.end = before,
+                _ => {}
+            }
+            self.gate = state.gate;
+        }
+        answer
     }
 
     /// Runs the leader's maintenance, such as ticks and garbage collection.
@@ -196,6 +251,10 @@ impl SimGroup {
         let policy = self.leader.policy;
         self.leader = Leader::new(self.context.clone(), run);
         self.leader.set_policy(policy);
+        if let Some(order) = self.order {
+            self.leader.set_split_order(order);
+            self.leader.load_settings(&self.state.rows).expect("rows in memory can be read");
+        }
         self.leader.load_home(&self.state.rows).expect("rows in memory can be read");
     }
 
@@ -220,10 +279,11 @@ impl SimGroup {
         self.elect(rng, self.offset_ms);
     }
 
-    /// Starts cold with only the first `kept` entries of the log.
+    /// Starts cold with only the first `kept` entries of the log, after which its gate was open.
     pub fn roll_back(&mut self, kept: usize, clock: LeaderClock, rng: &mut SimRng) {
         self.commit_all(rng);
         self.log.truncate(kept);
+        (self.gate, self.open_during.start) = (SplitGate::Open, self.open_during.start.min(kept));
         (self.state, self.lagging) = (Replica::new(), Replica::new());
         for entry in self.log.clone() {
             self.state.apply(&self.context, entry);

@@ -8,8 +8,13 @@ use crate::outbound::shipper::{self, OutgoingBatch, Shipper};
 use crate::wire::Batch;
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::messages::sync::{AckedPosition, RemoteAnswer, RemoteBatch};
+use flotilla_group::replica::export;
+use flotilla_group::sync::enable;
+use flotilla_group::sync::succession::Succession;
+use flotilla_model::Synced;
 use flotilla_raft::StateMachine;
-use flotilla_topology::ids::{GroupId, Origin};
+use flotilla_topology::api::LinkState;
+use flotilla_topology::ids::{GroupId, LogId, Origin};
 use flotilla_topology::slot::SlotRange;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -53,6 +58,30 @@ pub struct PeerLink {
     events: mpsc::UnboundedReceiver<LearnerEvent>,
 }
 
+impl PeerLink {
+    /// Whether it is live, and neither end has anything to send or to wait for.
+    pub fn is_idle(&self) -> bool {
+        let is_empty = |it: &Stream| {
+            it.up.is_empty() && it.down.is_empty() && it.receiver.deadline().is_none()
+        };
+        self.shipper.state().0 == LinkState::Live
+            && self.shipper.deadline().is_none()
+            && self.stream.as_ref().is_some_and(is_empty)
+    }
+}
+
+/// The position after a group's last entry.
+fn end_of_log(group: &SimGroup) -> Position {
+    let end = export::snapshot_meta(&group.context, &group.state.meta, &group.state.rows);
+    let end = end.expect("rows in memory can be read");
+    Position {
+        id: end.position,
+        fence: end.fence,
+        closed: end.closed,
+        vector: Arc::new(end.vector),
+    }
+}
+
 /// One syncer's learner in one group.
 pub struct Assignment {
     capture: ChangeCapture,
@@ -62,21 +91,27 @@ pub struct Assignment {
 }
 
 impl Assignment {
-    /// Starts at the lowest acknowledged position that the group has recorded.
+    /// Starts at the lowest acknowledged position that the log can serve, or else at its end.
     pub fn begin(
         group: &SimGroup,
-        floors: &[AckedPosition],
+        floors: Vec<AckedPosition>,
         peers: &[(usize, u8)],
         now: Instant,
     ) -> Assignment {
-        let of = |peer: u8| floors.iter().find(|acked| acked.peer.0 == peer);
-        let all: Option<Vec<&AckedPosition>> = peers.iter().map(|(_, id)| of(*id)).collect();
-        let lowest = all.and_then(|all| all.into_iter().min_by_key(|acked| acked.position.index));
-        let base = seed_position(lowest);
+        let (rows, readable) = (&group.state.rows, "rows in memory can be read");
+        let seed = enable::seed_of(rows, floors, LogId::default(), Synced::Always).expect(readable);
+        let succession = Succession::read(rows).expect(readable);
+        let of = |peer: u8| seed.floors.iter().find(|acked| acked.peer.0 == peer);
+        let positions = peers.iter().map(|(_, id)| seed_position(of(*id)));
+        let served = positions.filter(|at| at.id.index >= seed.start.index);
+        let base = served.min_by_key(|at| at.id.index).unwrap_or_else(|| end_of_log(group));
         let queues = PeerQueues::default();
-        let links = peers.iter().map(|(place, _)| {
+        let links = peers.iter().map(|(place, id)| {
+            let had = of(*id).map(|acked| acked.position);
+            let succession =
+                succession.filter(|it| it.origin == group.context.origin && Some(it.start) == had);
             let events = queues.add(BacklogCounter::default());
-            let shipper = Shipper::new(base.clone(), now);
+            let shipper = Shipper::new(base.clone(), now).with_succession(succession);
             (*place, PeerLink { shipper, stream: None, acked: None, events })
         });
         let links = links.collect();

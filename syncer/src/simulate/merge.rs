@@ -50,6 +50,8 @@ pub struct FullSync {
     /// The target is rejoining and drops deleted rows, so empty ranges are included too.
     rejoining: bool,
     closed: bool,
+    /// Why the target has refused it.
+    pub refusal: Option<String>,
 }
 
 /// The remaining work of a full sync. Both lists are consumed from the end.
@@ -109,6 +111,7 @@ impl FullSync {
             answer: None,
             rejoining: false,
             closed: false,
+            refusal: None,
         })
     }
 
@@ -166,7 +169,10 @@ impl FullSync {
                 self.requeue_rest(&awaited, done, from)
             }
             Ok(Answer::Done(ImportResult::Parked { .. }) | Answer::NotLeader(_)) => {}
-            Ok(_) => self.phase = Phase::Done, // stale snapshot, superseded or refused
+            Ok(Answer::Refused { reason }) => {
+                (self.phase, self.refusal) = (Phase::Done, Some(reason))
+            }
+            Ok(_) => self.phase = Phase::Done, // stale snapshot, or superseded
             Err(oneshot::error::TryRecvError::Empty) => {
                 self.answer = Some(awaited);
                 return false;

@@ -48,9 +48,23 @@ enum Phase {
 struct Transition {
     cluster: usize,
     phase: Phase,
+    exchange: Exchange,
+}
+
+/// Full syncs that run one at a time, and are repeated until they complete.
+#[derive(Default)]
+pub(super) struct Exchange {
     /// The pending full syncs, as (source, target).
-    pairs: BTreeSet<(At, At)>,
+    pub(super) pairs: BTreeSet<(At, At)>,
     merge: Option<((At, At), FullSync)>,
+}
+
+impl Exchange {
+    /// Keeps only the full syncs between these sending and receiving clusters.
+    pub(super) fn retain(&mut self, keeps: impl Fn(usize, usize) -> bool) {
+        self.pairs.retain(|(from, to)| keeps(from.0, to.0));
+        self.merge = self.merge.take().filter(|(pair, _)| self.pairs.contains(pair));
+    }
 }
 
 /// The timestamps of a fenced cluster's writes that the others may not see until it rejoins.
@@ -63,7 +77,7 @@ struct Unseen {
 
 /// The state of fences and rejoins.
 pub(super) struct Mesh {
-    version: u64,
+    pub(super) version: u64,
     status: Vec<PeerStatus>,
     moving: Option<Transition>,
     /// Whether a rejoining cluster may be fenced again before its rejoin completes.
@@ -125,6 +139,11 @@ impl Mesh {
         self.fenced().next().is_some()
     }
 
+    /// Whether no cluster is fenced or rejoining.
+    pub(super) fn is_calm(&self) -> bool {
+        self.moving.is_none() && !self.has_fenced()
+    }
+
     fn fenced(&self) -> impl Iterator<Item = usize> {
         let all = self.status.iter().enumerate();
         all.filter(|(_, status)| **status != PeerStatus::Live).map(|(at, _)| at)
@@ -168,7 +187,7 @@ impl World {
         if !fenced.is_empty() && (live.len() < 2 || self.rng.chance(25)) {
             let cluster = self.rng.pick(&fenced);
             self.begin_return(cluster);
-        } else if live.len() > 1 && self.rng.chance(fence) {
+        } else if live.len() > 1 && !self.splits.delays_fences() && self.rng.chance(fence) {
             let cluster = self.rng.pick(&live);
             self.begin_fence(cluster);
         }
@@ -196,7 +215,7 @@ impl World {
         }
         match &self.mesh.moving {
             None => self.check_reconciled().map(|()| self.mesh.has_fenced()),
-            Some(Transition { cluster, phase, pairs, .. }) => Err(Broken {
+            Some(Transition { cluster, phase, exchange: Exchange { pairs, .. } }) => Err(Broken {
                 invariant: "stuck",
                 what: format!(
                     "cluster {cluster}, {phase:?}: unfinished full syncs (from, to): {pairs:?}"
@@ -221,14 +240,15 @@ impl World {
         Ok(())
     }
 
-    /// Completes the current fence or rejoin, and then rejoins every fenced cluster.
+    /// Completes the current fence or rejoin, and then rejoins every fenced cluster. A split that
+    /// they have prevented follows.
     pub(super) fn settle_mesh(&mut self) -> Step {
         while self.end_moves()? {
             let fenced: Vec<usize> = self.mesh.fenced().collect();
             let cluster = self.rng.pick(&fenced);
             self.begin_return(cluster);
         }
-        Ok(())
+        self.ensure_swap()
     }
 
     /// Runs full syncs between all live clusters (`flotilla link merge`).
@@ -276,13 +296,11 @@ impl World {
 
     /// By slot, the watermark of `cluster` that every survivor has after reconciliation. A group
     /// reaches the greater of its own watermark and of any survivor's minimum over the groups that
-    /// share its slots.
+    /// share its slots. The watermark of a split's parent holds for its children too.
     fn seen_of(&self, cluster: usize, others: &[usize]) -> BTreeMap<Slot, Stamp> {
-        let slots = KEYS.iter().map(|key| Slot::of(key.as_bytes()));
-        let seen = slots.map(|slot| {
+        let seen_from = |source: &SimGroup, slot: Slot| {
             let levels = others.iter().map(|own| {
-                let group = |cluster: usize| &self.clusters[cluster][self.group_of(cluster, slot)];
-                let (source, at) = (group(cluster), group(*own));
+                let at = &self.clusters[*own][self.group_of(*own, slot)];
                 let shared = source.context.slots.common(&at.context.slots);
                 let shared = shared.expect("both have the slot");
                 let of = |other: &usize| {
@@ -293,7 +311,12 @@ impl World {
                 let given = others.iter().filter_map(of).max().unwrap_or(Stamp::ZERO);
                 given.max(watermark_of(at, source.context.group))
             });
-            (slot, levels.min().unwrap_or(Stamp::ZERO))
+            levels.min()
+        };
+        let slots = KEYS.iter().map(|key| Slot::of(key.as_bytes()));
+        let seen = slots.map(|slot| {
+            let sources = self.groups_ever(cluster).filter(|it| it.context.slots.contains(slot));
+            (slot, sources.filter_map(|it| seen_from(it, slot)).max().unwrap_or(Stamp::ZERO))
         });
         seen.collect()
     }
@@ -312,6 +335,7 @@ impl World {
             }
         }
         self.log(|| format!("cluster {cluster} returns"));
+        self.end_split(cluster);
         let others = self.mesh.others(cluster);
         // Full syncs may reach the rejoining cluster before its groups have applied the new
         // incarnation.
@@ -321,7 +345,8 @@ impl World {
 
     fn enter(&mut self, cluster: usize, phase: Phase, pairs: BTreeSet<(At, At)>) {
         self.log(|| format!("cluster {cluster}: {phase:?}"));
-        self.mesh.moving = Some(Transition { cluster, phase, pairs, merge: None });
+        self.mesh.moving =
+            Some(Transition { cluster, phase, exchange: Exchange { pairs, merge: None } });
     }
 
     fn advance(&mut self) {
@@ -360,7 +385,7 @@ impl World {
                 if let Some(moving) = &mut self.mesh.moving {
                     moving.phase = Phase::Exchanging;
                     if !flaws::has(Flaw::NoReissue) {
-                        moving.pairs.extend(back);
+                        moving.exchange.pairs.extend(back);
                     }
                 }
             }
@@ -380,12 +405,12 @@ impl World {
 
     /// Records that the other clusters see this cluster's writes from now on.
     fn end_unseen(&mut self, cluster: usize) {
-        let last = self.clusters[cluster].iter().map(|group| group.state.meta.own).max();
+        let last = self.groups_ever(cluster).map(|group| group.state.meta.own).max();
         self.mesh.unseen_of(cluster).until = last.unwrap_or_default();
     }
 
     /// Groups of `from` and `to` that share slots.
-    fn pairs(&self, from: &[usize], to: &[usize]) -> BTreeSet<(At, At)> {
+    pub(super) fn pairs(&self, from: &[usize], to: &[usize]) -> BTreeSet<(At, At)> {
         let places = |clusters: &[usize]| -> Vec<At> {
             let mut places = self.groups();
             places.retain(|(cluster, _)| clusters.contains(cluster));
@@ -436,13 +461,17 @@ impl World {
     /// Advances one of the pending full syncs. Returns whether none is left.
     fn merge_pairs(&mut self) -> bool {
         let Some(mut moving) = self.mesh.moving.take() else { return true };
-        if moving.merge.is_none() {
-            let pairs = moving.pairs.iter();
-            let Some(pair) = pairs.copied().nth(self.rng.roll(moving.pairs.len().max(1))) else {
-                self.mesh.moving = Some(moving);
-                return true;
-            };
-            let (from, to) = pair;
+        self.advance_exchange(&mut moving.exchange);
+        let done = moving.exchange.pairs.is_empty();
+        self.mesh.moving = Some(moving);
+        done
+    }
+
+    /// Advances one full sync of an exchange. Returns its groups if it has completed.
+    pub(super) fn advance_exchange(&mut self, exchange: &mut Exchange) -> Option<(At, At)> {
+        if exchange.merge.is_none() {
+            let pairs = exchange.pairs.iter();
+            let (from, to) = pairs.copied().nth(self.rng.roll(exchange.pairs.len()))?;
             let slots = self.clusters[to.0][to.1].context.slots;
             self.ids += 1;
             let source = &self.clusters[from.0][from.1];
@@ -452,9 +481,9 @@ impl World {
             let (peer, mesh) = (origin(to.0).cluster, self.mesh.version);
             let given = |merge: &FullSync| merge.is_given(source, peer, mesh);
             let cut = cut.filter(given).map(|it| it.with_scope(source, self.mesh.compares_all));
-            moving.merge = cut.map(|merge| ((from, to), merge));
+            exchange.merge = cut.map(|merge| ((from, to), merge));
         }
-        if let Some((pair, mut merge)) = moving.merge.take() {
+        if let Some((pair, mut merge)) = exchange.merge.take() {
             let (from, to) = pair;
             for _ in 0..1 + self.rng.roll(6) {
                 let clock = self.clock(to);
@@ -465,17 +494,16 @@ impl World {
             }
             let abandoned = self.faults && self.rng.chance(3);
             match merge.is_done() || abandoned {
-                false => moving.merge = Some((pair, merge)),
+                false => exchange.merge = Some((pair, merge)),
                 true if merge.is_closed() => {
-                    moving.pairs.remove(&pair);
+                    exchange.pairs.remove(&pair);
                     self.log(|| format!("{to:?} has the state of {from:?}"));
+                    return Some(pair);
                 }
-                true => {}
+                true => self.log(|| format!("{to:?} ends a sync of {from:?}: {:?}", merge.refusal)),
             }
         }
-        let done = moving.pairs.is_empty();
-        self.mesh.moving = Some(moving);
-        done
+        None
     }
 }
 

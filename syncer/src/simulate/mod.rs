@@ -26,7 +26,8 @@
 //! * `collected`: eventually no garbage is left to collect.
 //!
 //! Histories of a namespace with a single writing cluster are in [`homes`]. A seed that uses
-//! streams also runs a history of a consumer group (`consumers`).
+//! streams also runs a history of a consumer group (`consumers`). Histories in which clusters split
+//! their groups are in [`splits`].
 //!
 //! `calibrate` shows that these checks work: it injects one bug at a time and counts the histories
 //! until it is detected.
@@ -86,6 +87,8 @@ mod oracle;
 mod resets;
 
 mod scripts;
+
+pub mod splits;
 
 mod event_log;
 

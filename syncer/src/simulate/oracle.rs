@@ -140,6 +140,12 @@ impl Oracle {
         self.read.insert(at, (read, fence));
     }
 
+    /// Starts on the logs of a cluster's new groups. A cursor of a child covers its parent's log.
+    pub fn swap(&mut self, cluster: usize) {
+        self.read.retain(|at, _| at.0 != cluster);
+        self.touched.retain(|at, _| at.0 != cluster);
+    }
+
     fn join(&mut self, at: (usize, usize), id: LogId, entry: &Entry) {
         let effects = entry.ops.iter().filter_map(|op| match op {
             RowOp::Put { key, value, parts } => {
@@ -281,7 +287,7 @@ impl World {
                 let cursors = cursor::read_all(&group.state.rows).expect("rows in memory");
                 for ((origin, source), cursor) in cursors {
                     let place = usize::from(origin.cluster.0) - 1;
-                    let from = self.clusters[place].iter().find(|g| g.context.group == source);
+                    let from = self.groups_ever(place).find(|g| g.context.group == source);
                     let from = from.expect("cursors name groups that exist");
                     let at = cursor.position.index as usize;
                     let known = at == 0
@@ -300,6 +306,7 @@ impl World {
 
     /// Checks that no write is still in flight between live clusters.
     pub fn check_arrived(&self) -> Step {
+        self.check_succeeded()?;
         let live = self.mesh.live();
         for (at, touched) in self.oracle.touched.iter().filter(|(at, _)| live.contains(&at.0)) {
             let source = &self.clusters[at.0][at.1].context;

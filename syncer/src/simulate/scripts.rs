@@ -100,7 +100,7 @@ impl World {
     fn run(&mut self, at: (usize, usize), command: Command, name: &str, lines: &[Line]) -> Step {
         let clock = self.clock(at);
         let group = &mut self.clusters[at.0][at.1];
-        if group.leader.run.is_stopped() || !group.leader.run.can_take() {
+        if !group.takes_commands() {
             return Ok(());
         }
         let (ms, slots) = (group.leader.run.clock_at(clock.wall_ms).ms(), group.context.slots);

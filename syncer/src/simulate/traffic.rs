@@ -2,16 +2,18 @@
 //! replies.
 
 use super::link::{Assignment, Call, PeerLink, Pending, Route, Stream, batch_of};
-use super::world::{World, group_id, origin};
+use super::world::{World, origin};
 use crate::inbound::receiver::{self, Receiver};
 use crate::learner::learned::Position;
 use crate::local::Failure;
 use crate::outbound::shipper;
 use flotilla_group::leader::Work;
+use flotilla_group::messages::backup::SplitGate;
 use flotilla_group::messages::sync::{AckedPosition, Answer, BatchResult};
 use flotilla_group::sync::cursor;
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
+use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::{GroupId, LogId};
 use flotilla_topology::slot::SlotRange;
 use std::collections::VecDeque;
@@ -28,13 +30,16 @@ impl World {
     }
 
     pub(super) fn start_assignment(&mut self, cluster: usize, group: usize, syncer: usize) {
+        if self.clusters[cluster][group].gate == SplitGate::Staged {
+            return;
+        }
         let peers: Vec<(usize, u8)> = (0..self.clusters.len())
             .filter(|peer| *peer != cluster)
             .map(|peer| (peer, origin(peer).cluster.0))
             .collect();
         let floors = self.floors((cluster, group));
         let state = &self.clusters[cluster][group];
-        let assignment = Assignment::begin(state, &floors, &peers, self.instant);
+        let assignment = Assignment::begin(state, floors, &peers, self.instant);
         self.assignments.insert((cluster, group, syncer), assignment);
     }
 
@@ -68,7 +73,7 @@ impl World {
 
     pub(super) fn some_route(&mut self) -> Option<Route> {
         let routes = self.routes();
-        let route = routes[self.rng.roll(routes.len())];
+        let route = *routes.get(self.rng.roll(routes.len()))?;
         self.passes(route.from, route.to).then_some(route)
     }
 
@@ -91,6 +96,9 @@ impl World {
         let (now, mut actions) = (self.instant, Vec::new());
         let Some(ship) = self.link_of(route) else { return };
         ship.shipper.step(now, event, &mut actions);
+        if ship.shipper.state().0 == LinkState::NeedsMerge {
+            self.request_fallback(route);
+        }
         for action in actions {
             match action {
                 shipper::Action::Send(outgoing) => {
@@ -122,18 +130,18 @@ impl World {
         }
     }
 
+    pub(super) fn targets_of(&self, route: Route) -> Vec<(GroupId, SlotRange)> {
+        let slots = self.clusters[route.from][route.group].context.slots;
+        let targets = self.clusters[route.to].iter().map(|it| (it.context.group, it.context.slots));
+        targets.filter(|(_, own)| own.intersects(&slots)).collect()
+    }
+
     pub(super) fn open_stream(&mut self, route: Route) {
         if self.mesh.is_blocked(route.from, route.to) {
             return;
         }
-        let slots = self.clusters[route.from][route.group].context.slots;
-        let targets = self.clusters[route.to].iter().map(|group| &group.context);
-        let targets: Vec<(GroupId, SlotRange)> = targets
-            .filter(|context| context.slots.intersects(&slots))
-            .map(|context| (context.group, context.slots))
-            .collect();
         let mut actions = Vec::new();
-        let receiver = Receiver::new(&targets, &mut actions);
+        let receiver = Receiver::new(&self.targets_of(route), &mut actions);
         self.streams += 1;
         let stream =
             Stream { id: self.streams, up: VecDeque::new(), down: VecDeque::new(), receiver };
@@ -161,8 +169,10 @@ impl World {
             match action {
                 receiver::Action::Ask(target) => {
                     let lost = self.faults && self.rng.chance(15);
-                    let cursor = self.cursor(route, self.place_of(route.to, target));
-                    let result = if lost { Err(Failure::Again) } else { Ok(cursor) };
+                    let place = self.place_of(route.to, target);
+                    let is_staged = self.clusters[route.to][place].gate == SplitGate::Staged;
+                    let cursor = self.cursor(route, place);
+                    let result = if lost || is_staged { Err(Failure::Again) } else { Ok(cursor) };
                     self.receive(route, receiver::Event::Cursor { target, result });
                 }
                 receiver::Action::Forward { round, batch } => {
@@ -278,7 +288,11 @@ impl World {
         let (answer, outcome) = oneshot::channel();
         let lost = self.faults && self.rng.chance(5);
         self.log(|| format!("{at:?} takes {} of {route:?} to {}", batch.effects.len(), batch.to));
+        let is_succession = self.awaits_succession(at, &batch);
         self.submit(at, Work::Remote { batch: (*batch).clone(), answer });
+        if is_succession {
+            self.note_succession(at, &batch);
+        }
         self.pending.push(Pending { route, stream, round, target, answer: outcome, lost });
     }
 
@@ -315,8 +329,9 @@ impl World {
 
     pub(super) fn tick_links(&mut self) {
         let routes = self.routes();
-        let route = routes[self.rng.roll(routes.len())];
-        self.tick_link(route);
+        if let Some(route) = routes.get(self.rng.roll(routes.len())) {
+            self.tick_link(*route);
+        }
     }
 
     pub(super) fn tick_link(&mut self, route: Route) {
@@ -346,7 +361,7 @@ impl World {
                 .collect();
             for (to, position) in floors {
                 let acked = AckedPosition {
-                    group: group_id(at.0, at.1),
+                    group: self.clusters[at.0][at.1].context.group,
                     peer: origin(to).cluster,
                     position: position.id,
                     fence: position.fence,
@@ -358,6 +373,15 @@ impl World {
                 self.submit(at, Work::LinkFloor { floor: acked, answer });
             }
         }
+    }
+
+    /// Whether nothing is in flight on these routes, and nothing waits for a retry.
+    pub(super) fn are_idle(&mut self, routes: &[Route]) -> bool {
+        self.calls.values().all(VecDeque::is_empty)
+            && routes.iter().all(|route| {
+                self.mesh.is_blocked(route.from, route.to)
+                    || self.link_of(*route).is_some_and(|link| link.is_idle())
+            })
     }
 
     /// The states of all links, in one line.

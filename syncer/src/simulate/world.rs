@@ -16,6 +16,7 @@ use super::oracle::Oracle;
 use super::resets;
 use super::rng::SimRng;
 use super::scripts;
+use super::splits::Splits;
 use super::streams;
 use crate::inbound::receiver;
 use flotilla_group::context::GroupContext;
@@ -48,6 +49,8 @@ pub(super) struct Profile {
     scripts: bool,
     /// Whether every cluster has one group, so that a script may use any keys.
     pub(super) colocated: bool,
+    /// Whether clusters split their groups.
+    pub(super) splits: bool,
     /// The weight of writes among the steps.
     writes: usize,
     maintenance: usize,
@@ -88,6 +91,7 @@ impl Profile {
             keys: if dead.is_some() { 1 } else { 1 + rng.roll(3) },
             scripts: false,
             colocated: false,
+            splits: false,
             writes: 10 + rng.roll(20),
             maintenance: rng.pick(&[6, 14, 26]),
             slow,
@@ -118,6 +122,7 @@ pub struct World {
     pub(super) pending: Vec<Pending>,
     pub(super) full_syncs: Vec<FullSync>,
     pub(super) mesh: Mesh,
+    pub(super) splits: Splits,
     pub(super) oracle: Oracle,
     pub(super) checker: Checker,
     /// Set if the namespace has a home. The oracle and the checker are then not used.
@@ -143,7 +148,7 @@ pub(super) fn origin(place: usize) -> Origin {
 }
 
 /// A group id that is unique across clusters, so that a mix-up of clusters is detected.
-pub(super) fn group_id(cluster: usize, group: usize) -> GroupId {
+fn group_id(cluster: usize, group: usize) -> GroupId {
     GroupId(cluster as u32 * 10 + group as u32 + 1)
 }
 
@@ -187,13 +192,27 @@ impl World {
         World { homes: Some(Homes::default()), ..world }
     }
 
+    /// The same workload and faults in at most three clusters, which start small and split.
+    pub(super) fn with_splits(self, seed: u64) -> World {
+        let World { rng, profile, clusters, homes, hyperloglogs, event_log, .. } = self;
+        let keys = profile.keys.max(2);
+        let profile = Profile { splits: true, colocated: false, dead: None, keys, ..profile };
+        let count = clusters.len().min(3);
+        let world = World::with_profile(seed, event_log.is_some(), (rng, profile), count);
+        World { homes, hyperloglogs, ..world }
+    }
+
     fn with_profile(
         seed: u64,
         trace: bool,
         (mut rng, profile): (SimRng, Profile),
         count: usize,
     ) -> World {
-        let mut partitions = if profile.colocated { vec![1u32; 4] } else { vec![1, 2, 3, 2] };
+        let mut partitions = match (profile.colocated, profile.splits) {
+            (true, _) => [1u32; 4],
+            (false, true) => [1, 1, 1, 2],
+            (false, false) => [1, 2, 3, 2],
+        };
         for last in (1..4).rev() {
             partitions.swap(last, rng.roll(last + 1));
         }
@@ -206,6 +225,7 @@ impl World {
             pending: Vec::new(),
             full_syncs: Vec::new(),
             mesh: Mesh::new(count, seed % 5 == 4),
+            splits: Splits::default(),
             oracle: Oracle::default(),
             checker: Checker::default(),
             homes: None,
@@ -290,7 +310,10 @@ impl World {
             return dead.length(&mut self.rng);
         }
         let fences = if self.profile.fences > 0 { 400 } else { 0 };
-        let steps = 80 + self.rng.roll(320) + self.rng.roll(fences);
+        let steps = match self.profile.splits {
+            true => 120 + self.rng.roll(120) + self.rng.roll(fences / 2),
+            false => 80 + self.rng.roll(320) + self.rng.roll(fences),
+        };
         (steps, if self.rng.chance(50) { steps } else { steps * 2 / 3 })
     }
 
@@ -298,6 +321,9 @@ impl World {
 
     /// Takes one random step.
     pub fn step(&mut self, writes: bool) -> Step {
+        if self.profile.splits {
+            self.step_splits()?;
+        }
         if self.rng.chance(30) {
             self.now_ms += 1;
         }
@@ -333,7 +359,10 @@ impl World {
             },
         }
         self.answers();
-        self.check_cursors()?;
+        // Splits multiply the cursors, so reading them all would take most of a step's time.
+        if !self.profile.splits || self.rng.chance(10) {
+            self.check_cursors()?;
+        }
         self.check_found()
     }
 
@@ -399,7 +428,7 @@ impl World {
     pub(super) fn command(&mut self, at: (usize, usize), key: &str, line: &str) -> Step {
         let clock = self.clock(at);
         let group = &mut self.clusters[at.0][at.1];
-        if group.leader.run.is_stopped() || !group.leader.run.can_take() {
+        if !group.takes_commands() {
             return Ok(());
         }
         let ms = group.leader.run.clock_at(clock.wall_ms).ms();
@@ -439,7 +468,10 @@ impl World {
         let slots = self.clusters[target.0][target.1].context.slots;
         self.ids += 1;
         let source = &self.clusters[from.0][from.1];
-        if let Some(merge) = FullSync::start(source, target, slots, self.ids, &mut self.rng) {
+        let merge = FullSync::start(source, target, slots, self.ids, &mut self.rng);
+        // A child's replica gives no snapshot before it has applied the opening.
+        let is_given = |it: &FullSync| !source.is_child || it.is_given(source, ClusterId(0), 1);
+        if let Some(merge) = merge.filter(is_given) {
             self.full_syncs.push(merge.with_scope(source, self.mesh.compares_all));
             self.log(|| format!("snapshots {from:?} for {target:?}"));
         }
@@ -467,9 +499,10 @@ impl World {
         }
     }
 
-    /// Stops injecting faults, and removes all clock skew.
+    /// Stops injecting faults, ends the splits, and removes all clock skew.
     pub(super) fn end_faults(&mut self) {
         self.faults = false;
+        (0..self.clusters.len()).for_each(|cluster| self.end_split(cluster));
         self.remove_clock_skew();
     }
 
@@ -535,8 +568,12 @@ impl World {
                 self.open_stream(route);
             }
         }
-        for _ in 0..12 {
+        let mut is_idle = false;
+        for pass in 0..12 {
             self.instant += Duration::from_millis(400);
+            if is_idle {
+                continue;
+            }
             for assignment in self.assignments.keys().copied().collect::<Vec<_>>() {
                 self.learn(assignment, usize::MAX);
             }
@@ -552,6 +589,9 @@ impl World {
                     self.receive(route, receiver::Event::Batch(Box::new(batch), 0));
                 }
             }
+            self.finish_fallbacks();
+            // Other histories run every pass, on which their known seeds depend.
+            is_idle = self.profile.splits && pass > 0 && self.are_idle(&routes);
             for at in self.groups() {
                 while self.calls.get(&at).is_some_and(|calls| !calls.is_empty()) {
                     self.serve(at);

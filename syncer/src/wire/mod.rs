@@ -62,6 +62,8 @@ pub const PACKED_VERSION: u8 = 4;
 pub const HOMES_VERSION: u8 = 5;
 /// The version that added the search for changed keys to a full sync.
 pub const CHANGES_VERSION: u8 = 6;
+/// The version that added the succession of a split's child, as an effect.
+pub const SUCCESSION_VERSION: u8 = 6;
 /// The most namespaces in [`Message::Homes`]: more than a cluster can have.
 const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a

@@ -1,8 +1,9 @@
 //! The checkpoints that nodes take before a rewind, from which `flotilla backup --before-rewind`
 //! makes a backup. A rewind is identified by the incarnation of the cluster in which it began.
 
-use super::ClusterMap;
+use super::{ClusterMap, GroupInfo};
 use crate::ids::{GroupId, Incarnation, NamespaceId};
+use crate::slot::SlotRange;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -44,6 +45,39 @@ impl KeptGroup {
     pub fn precedes(&self, kept_in: Incarnation, rewind: RewindStart) -> bool {
         kept_in == rewind.incarnation
             || (kept_in > rewind.incarnation && (1..rewind.at_ms).contains(&self.cut_off_ms))
+    }
+}
+
+/// The groups that a namespace had before a split. Earlier checkpoints have their rows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerGroups {
+    /// The namespace.
+    pub namespace: NamespaceId,
+    /// The incarnation of the cluster at the swap.
+    pub replaced_in: Incarnation,
+    /// The first of their consecutive ids.
+    pub first: GroupId,
+    /// Their number.
+    pub partitions: u32,
+}
+
+impl ClusterMap {
+    /// This map with the group ids and slots from before a rewind, for reading its checkpoint. A
+    /// rewind begins an incarnation, so a swap in that incarnation has followed it.
+    pub fn before_rewind(&self, rewind: Incarnation, former: &[FormerGroups]) -> ClusterMap {
+        let mut map = self.clone();
+        for old in former.iter().rev().filter(|it| it.replaced_in >= rewind) {
+            let Some(child) = self.groups_of(old.namespace).next() else { continue };
+            let ids = old.first.0..old.first.0 + old.partitions;
+            map.groups.retain(|it| it.namespace != old.namespace && !ids.contains(&it.id.0));
+            map.groups.extend(ids.zip(0..).map(|(id, index)| GroupInfo {
+                id: GroupId(id),
+                slots: SlotRange::partition(index, old.partitions),
+                ..child.clone()
+            }));
+        }
+        map.groups.sort_by_key(|it| it.id);
+        map
     }
 }
 
@@ -100,8 +134,18 @@ pub struct RewoundNamespace {
 impl RewindCheckpoint {
     /// Combines what the nodes with these names have reported. The oldest rewind comes first.
     pub fn combine(map: &ClusterMap, parts: &[(&str, &NodeCheckpoint)]) -> Vec<RewindCheckpoint> {
+        RewindCheckpoint::combine_across_splits(map, &[], parts)
+    }
+
+    /// The same for a cluster whose splits have replaced the `former` groups.
+    pub fn combine_across_splits(
+        map: &ClusterMap,
+        former: &[FormerGroups],
+        parts: &[(&str, &NodeCheckpoint)],
+    ) -> Vec<RewindCheckpoint> {
         let rewinds = BTreeSet::from_iter(parts.iter().map(|(_, part)| part.incarnation));
         let combine = |incarnation: Incarnation| {
+            let map = &map.before_rewind(incarnation, former);
             let own = || parts.iter().filter(|(_, part)| part.incarnation == incarnation);
             let begun_ms = own().map(|(_, part)| part.begun_ms).min().unwrap_or(0);
             let start = RewindStart::new(incarnation, begun_ms);

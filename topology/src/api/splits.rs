@@ -1,7 +1,7 @@
 //! Splits of namespaces: the requests to PD, and what a cluster map means for each group.
 
 use super::{ClusterMap, GroupInfo, NamespaceInfo};
-use crate::ids::{Epoch, GroupId, NamespaceId};
+use crate::ids::{ClusterId, Epoch, GroupId, NamespaceId};
 use crate::policy::{Split, SplitPhase};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -17,6 +17,18 @@ pub enum SplitRequest {
         /// Accepts that commands have recently mixed slots.
         force: bool,
     },
+    /// A dry run of `Start` that ignores the home and colocation. Answered with a plan.
+    Check {
+        /// The new number of groups.
+        partitions: u32,
+        /// Accepts that commands have recently mixed slots.
+        force: bool,
+    },
+    /// Records where an unfinished split of all clusters returns the home. Answered with a plan.
+    ReturnHome {
+        /// The original home; `None` clears the record.
+        to: Option<ClusterId>,
+    },
     /// Shows that a command is copying. Answered with the map.
     Report {
         /// Identifies the split.
@@ -24,7 +36,8 @@ pub enum SplitRequest {
         /// How far the command has come.
         progress: SplitProgress,
     },
-    /// Begins a pause, unless one is running. Answered with the map.
+    /// Begins a pause, unless one is running. Answered with the map, or with a plan that lists
+    /// what a synced namespace waits for.
     Pause {
         /// Identifies the split.
         staging: NamespaceId,
@@ -82,6 +95,9 @@ pub struct SplitReport {
     pub repaired: BTreeSet<GroupId>,
     /// The swapped children that it leads, and that serve without the data of their parent.
     pub emptied: BTreeSet<GroupId>,
+    /// The swapped children that it leads, and that must be copied from their parent again.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unfilled: BTreeSet<GroupId>,
     /// The retired parents that it leads, and that no archive or export holds.
     pub released: BTreeSet<GroupId>,
     /// The staging namespace and the id of each archive or export that holds one of the others.
@@ -150,6 +166,11 @@ impl ClusterMap {
     pub fn split_of(&self, target: NamespaceId) -> Option<(&NamespaceInfo, Split)> {
         let mut splits = self.namespaces.iter().filter_map(|it| Some((it, it.options.split?)));
         splits.find(|(_, split)| split.target == target)
+    }
+
+    /// Whether a namespace of an earlier map has more partitions in this one.
+    pub fn has_split_since(&self, earlier: &NamespaceInfo) -> bool {
+        self.namespace(earlier.id).is_some_and(|now| now.spec.partitions > earlier.spec.partitions)
     }
 
     /// The namespace whose keys a group holds. For a group in staging, that is the split's target.

@@ -99,6 +99,15 @@ pub struct Facts {
     pub disks: BTreeMap<String, super::NodeDisk>,
     /// The size and the size limit of each namespace.
     pub namespace_sizes: Vec<super::NamespaceSize>,
+    /// By namespace, the cluster to which an unfinished split of all clusters returns the home.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub split_homes: BTreeMap<String, ClusterId>,
+    /// The indexes of the problems that affect only the groups of a split that serve no client.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub staging_problems: Vec<usize>,
+    /// The groups that splits have replaced in namespaces with a home, oldest first for each.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub former_groups: Vec<super::FormerGroups>,
 }
 
 /// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.
@@ -198,6 +207,15 @@ struct Received {
     #[serde(flatten)]
     cluster: ClusterStatus,
     facts: Option<Facts>,
+}
+
+impl ClusterStatus {
+    /// Whether a group has no leader, apart from those in the staging namespace of a split.
+    pub fn lacks_serving_leader(&self) -> bool {
+        let namespace_of = |id: GroupId| self.map.namespace(self.map.group(id)?.namespace);
+        let mut leaderless = self.health.iter().flat_map(|health| &health.leaderless);
+        leaderless.any(|id| namespace_of(*id).is_none_or(|it| !it.is_staging()))
+    }
 }
 
 impl Status {

@@ -365,8 +365,7 @@ impl Regions<'_> {
     /// Whether a cluster's PD answers, a syncer runs, and its groups have leaders.
     pub(super) fn runs(&self, id: ClusterId) -> bool {
         self.statuses.get(&id).is_some_and(|status| {
-            status.map.syncers.iter().any(|syncer| syncer.alive)
-                && status.health.iter().all(|health| health.leaderless.is_empty())
+            status.map.syncers.iter().any(|syncer| syncer.alive) && !status.lacks_serving_leader()
         })
     }
 

@@ -29,6 +29,7 @@ mod names;
 mod plan;
 mod remedies;
 mod repairs;
+mod splits;
 mod step;
 #[cfg(test)]
 mod tests;
@@ -133,6 +134,8 @@ impl<'a> Drill<'a> {
             _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
             _ if matches!(self.plan.steps[..], [Step::Across(..)]) => ("drill --tools", None),
             _ if self.plan.has_repairs() => ("drill --repairs", None),
+            Some(_) if self.plan.has_split() => ("drill --splits", history.went_back()),
+            None if self.plan.has_split() => ("drill --splits", None),
             Some(_) => ("drill --auto", None),
             None => ("drill", None),
         };
@@ -252,6 +255,7 @@ impl<'a> Drill<'a> {
             Step::Across(case, loss) => self.run_across(*case, loss).await,
             Step::AwaitToolWrite => self.await_tool_write().await,
             Step::Repairs(step) => Box::pin(self.take_repair_step(*step)).await,
+            Step::Split(run) => Box::pin(self.split_all_clusters(run)).await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
             Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,

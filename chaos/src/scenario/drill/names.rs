@@ -18,5 +18,5 @@ pub(super) const NAMESPACES: [Name; 2] = ["default", JOBS];
 pub(super) const AUTOMATIC: Name = "default";
 /// With damage: the namespace whose home moves only on command.
 pub(super) const MANUAL: Name = "manual";
-/// With damage: the namespace that every region writes.
+/// With damage or a split: the namespace that every region writes.
 pub(super) const HOMELESS: Name = "homeless";

@@ -111,7 +111,7 @@ impl DrillPlan {
 
     /// Whether the data tools run beside the steps. Two seeds stay short, for the regular tests.
     pub(super) fn runs_tools(&self) -> bool {
-        !matches!(self.seed, 1 | 2) && self.automatic.is_none()
+        !matches!(self.seed, 1 | 2) && self.automatic.is_none() && !self.has_split()
     }
 }
 

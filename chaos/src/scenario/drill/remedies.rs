@@ -18,6 +18,8 @@ const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
 /// The command that status names for an unfinished restore.
 const ROLLBACK: &str = "restore --rollback";
+/// The command that status names for an unfinished split.
+const SPLIT: &str = "`flotilla namespace split ";
 /// The remedies that are left to `recover`.
 const RECOVERABLE: [&str; 3] = ["failback", "link rejoin", "link resume"];
 /// A crisis with these words names no command, but a procedure in the manual.
@@ -32,6 +34,8 @@ enum Advice {
     Repair,
     /// This region has an unfinished restore, and there is no crisis.
     EndRestore(String),
+    /// Every problem asks to repeat a split, which is left to the plan.
+    RepeatSplit,
     Follow(Crisis),
 }
 
@@ -49,13 +53,20 @@ struct Remedy {
     command: Option<Vec<String>>,
 }
 
+fn problems(status: &Json) -> impl Iterator<Item = &str> {
+    let clusters = status["clusters"].as_array().into_iter().flatten();
+    clusters.filter_map(|it| it["problems"].as_array()).flatten().filter_map(Json::as_str)
+}
+
+fn needs_only_a_split(status: &Json) -> bool {
+    problems(status).next().is_some() && problems(status).all(|it| it.contains(SPLIT))
+}
+
 /// The commands in the problems of `status --json`, except those that use force, never end, or have
 /// a placeholder.
 pub(super) fn commands_in_problems(status: &Json) -> Vec<String> {
-    let clusters = status["clusters"].as_array().into_iter().flatten();
-    let problems = clusters.filter_map(|it| it["problems"].as_array()).flatten();
     let mut lines = Vec::new();
-    for problem in problems.filter_map(Json::as_str) {
+    for problem in problems(status) {
         let parts = problem.split('`');
         let parts = parts.take_while(|part| !LAST_RESORTS.iter().any(|it| part.contains(*it)));
         for line in parts.filter_map(|it| it.strip_prefix("flotilla ")).map(str::to_owned) {
@@ -117,7 +128,9 @@ impl Drill<'_> {
                     self.follow(crisis.remedy).await?;
                 }
                 Advice::Follow(_) if text.contains(NO_WHOLE_COPY) => self.combine_copies().await?,
-                Advice::Healthy | Advice::Repair | Advice::EndRestore(_) if is_broken => {
+                Advice::Healthy | Advice::Repair | Advice::EndRestore(_) | Advice::RepeatSplit
+                    if is_broken =>
+                {
                     self.log("restart and heal everything");
                     for region in self.plan.regions {
                         self.start(region).await?;
@@ -126,7 +139,7 @@ impl Drill<'_> {
                 Advice::EndRestore(region) => {
                     self.undisturbed(&format!("{ROLLBACK} --cluster {region}")).await?;
                 }
-                Advice::Healthy => return Ok(()),
+                Advice::Healthy | Advice::RepeatSplit => return Ok(()),
                 Advice::Follow(_) | Advice::Repair => continue,
             }
             last = None;
@@ -147,6 +160,7 @@ impl Drill<'_> {
         Ok(match status["crises"].get(0) {
             Some(first) => (Advice::Follow(Crisis::deserialize(first)?), first["text"].to_string()),
             None if status["healthy"] == true => (Advice::Healthy, String::new()),
+            None if needs_only_a_split(&status) => (Advice::RepeatSplit, String::new()),
             None => {
                 let mut clusters = status["clusters"].as_array().into_iter().flatten();
                 let restoring = clusters.find(|it| it["problems"].to_string().contains(ROLLBACK));

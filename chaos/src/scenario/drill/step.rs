@@ -62,6 +62,23 @@ pub(super) enum Step {
     /// Waits until east has one of the keys that the tool writes.
     AwaitToolWrite,
     Repairs(RepairStep),
+    /// Disturbs a split in all clusters, and repeats it until it succeeds.
+    Split(SplitRun),
+}
+
+/// A run of `namespace split --all-clusters` with a second event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SplitRun {
+    pub namespace: Name,
+    pub partitions: u32,
+    /// The state in which the command waits for the first step.
+    pub stop_at: &'static str,
+    /// If set, the command does not wait, and the first step comes this long after the state.
+    pub delay_ms: Option<u64>,
+    /// Without any, the command is killed instead.
+    pub steps: Vec<Step>,
+    /// East must end as the home. It need not if the steps may come after the command's end.
+    pub returns_home: bool,
 }
 
 /// A process is given by its site and role. The witness has the role of a PD.

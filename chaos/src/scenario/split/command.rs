@@ -8,28 +8,27 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tokio::process::Child;
 
-/// The namespace that the workloads use.
-pub(super) const NAMESPACE: &str = "default";
 /// How long the command may take to reach a state, or to exit.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Short compared with a pause, so that a kill falls into it.
 const POLL_PERIOD: Duration = Duration::from_millis(5);
 
 /// One run of the command. Dropping it kills the process.
-pub(super) struct SplitCommand {
+pub(crate) struct SplitCommand {
     child: Child,
     log: PathBuf,
 }
 
 impl SplitCommand {
     /// Starts the command with its output in `log`. With `stop_at`, returns once it waits there.
-    pub(super) async fn start(
+    pub(crate) async fn start(
         machines: &dyn Machines,
+        namespace: &str,
         flags: &str,
         stop_at: Option<&str>,
         log: &Path,
     ) -> Result<SplitCommand> {
-        let line = format!("namespace split {NAMESPACE} {flags}");
+        let line = format!("namespace split {namespace} {flags}");
         let mut command = machines.command(&Vec::from_iter(line.split(' ')))?;
         command.envs(stop_at.map(|state| ("FLOTILLA_SPLIT_STOP_AT", state)));
         let output =
@@ -50,15 +49,15 @@ impl SplitCommand {
     }
 
     /// Lets a stopped command continue.
-    pub(super) fn resume(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.child.stdin = None;
     }
 
-    pub(super) fn is_running(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }
 
-    pub(super) async fn kill(&mut self) -> Result<()> {
+    pub(crate) async fn kill(&mut self) -> Result<()> {
         if self.is_running() {
             self.child.kill().await.context("cannot kill the command")?;
         }
@@ -67,7 +66,7 @@ impl SplitCommand {
 
     /// Lets the command run to its end. Returns whether it succeeded, and a line for the event log.
     /// A panic or a hang is an error.
-    pub(super) async fn finish(mut self) -> Result<(bool, String)> {
+    pub(crate) async fn finish(mut self) -> Result<(bool, String)> {
         self.resume();
         let ended = tokio::time::timeout(TIMEOUT, self.child.wait()).await;
         let output = self.output();

@@ -8,7 +8,7 @@
 //! * A cancelled split leaves the old groups, and a successful command the new ones.
 //! * The other groups are dropped, and keys from before the first split keep their values.
 
-mod command;
+pub(super) mod command;
 mod fault;
 
 pub use fault::SplitFault;
@@ -19,7 +19,7 @@ use super::world::{self, Machines, World};
 use crate::resp::Value;
 use crate::workload::text;
 use anyhow::{Context, Error, Result, bail, ensure};
-use command::{NAMESPACE, SplitCommand};
+use command::SplitCommand;
 use fault::{Moment, Victim};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::Role;
@@ -30,6 +30,8 @@ use rand::{Rng, SeedableRng};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+/// The namespace that the workloads use.
+const NAMESPACE: &str = "default";
 /// The keys that are written before the first split, so that a copy takes several steps.
 const KEYS: u64 = 2000;
 const VALUE_BYTES: usize = 2048;
@@ -106,7 +108,8 @@ impl Rounds<'_> {
 
         let flags = format!("--partitions {children} --yes");
         let stop_at = Some(fault.moment.stop_at());
-        let mut command = SplitCommand::start(self.machines, &flags, stop_at, self.log).await?;
+        let mut command =
+            SplitCommand::start(self.machines, NAMESPACE, &flags, stop_at, self.log).await?;
         let cancels = fault.moment < Moment::Swapped && self.rng.random_ratio(1, SPLITS_PER_CANCEL);
         let killed = self.kill(fault, &before, &mut command).await?;
         if cancels {
@@ -188,7 +191,7 @@ impl Rounds<'_> {
     }
 
     async fn execute(&self, flags: &str) -> Result<(bool, String)> {
-        SplitCommand::start(self.machines, flags, None, self.log).await?.finish().await
+        SplitCommand::start(self.machines, NAMESPACE, flags, None, self.log).await?.finish().await
     }
 
     /// Waits until PD would start a split. After a restart it first needs the nodes' reports.

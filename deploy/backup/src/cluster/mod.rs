@@ -9,6 +9,7 @@ mod standalone;
 mod users;
 
 pub use identity::Directories;
+pub(crate) use split_requests::PauseAnswer;
 pub(crate) use splits::replaced;
 pub use splits::{RESTARTS_MAX, is_retired};
 pub use standalone::{Login, NodeTls};

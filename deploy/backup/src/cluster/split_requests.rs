@@ -3,17 +3,48 @@
 use super::{Cluster, Route, from_pd, unexpected};
 use crate::error::Result;
 use flotilla_topology::api::{ClusterMap, PdResponse, SchedulePlan, SplitRequest};
+use flotilla_topology::ids::NamespaceId;
+
+/// PD's answer to a request for a pause.
+pub(crate) enum PauseAnswer {
+    Map(Box<ClusterMap>),
+    /// What PD waits for before it begins one.
+    Waits(Vec<String>),
+}
 
 impl Cluster {
-    /// Starts or cancels the split of a namespace.
+    async fn ask_split(
+        &self,
+        name: &str,
+        request: SplitRequest,
+        dry_run: bool,
+    ) -> Result<PdResponse> {
+        let Route::Members { pd, .. } = &self.route else { return Err(unexpected()) };
+        pd.split(name, request, dry_run).await.map_err(from_pd)
+    }
+
+    /// Asks PD to begin a pause.
+    pub(crate) async fn pause_split(
+        &self,
+        name: &str,
+        staging: NamespaceId,
+        force: bool,
+    ) -> Result<PauseAnswer> {
+        match self.ask_split(name, SplitRequest::Pause { staging, force }, false).await? {
+            PdResponse::Map { map } => Ok(PauseAnswer::Map(map)),
+            PdResponse::Scheduled { plan } => Ok(PauseAnswer::Waits(plan.lines)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Sends a request that PD answers with a plan.
     pub async fn plan_split(
         &self,
         name: &str,
         request: SplitRequest,
         dry_run: bool,
     ) -> Result<SchedulePlan> {
-        let Route::Members { pd, .. } = &self.route else { return Err(unexpected()) };
-        match pd.split(name, request, dry_run).await.map_err(from_pd)? {
+        match self.ask_split(name, request, dry_run).await? {
             PdResponse::Scheduled { plan } => Ok(plan),
             _ => Err(unexpected()),
         }
@@ -25,8 +56,7 @@ impl Cluster {
         name: &str,
         request: SplitRequest,
     ) -> Result<ClusterMap> {
-        let Route::Members { pd, .. } = &self.route else { return Err(unexpected()) };
-        match pd.split(name, request, false).await.map_err(from_pd)? {
+        match self.ask_split(name, request, false).await? {
             PdResponse::Map { map } => Ok(*map),
             _ => Err(unexpected()),
         }

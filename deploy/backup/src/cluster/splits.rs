@@ -2,7 +2,7 @@
 
 use super::Cluster;
 use crate::error::{Error, Result};
-use flotilla_group::messages::backup::{Call, Step};
+use flotilla_group::messages::backup::{Call, SPLIT_SESSION_MIN, Step};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, SplitRole};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 
@@ -24,15 +24,14 @@ pub(super) fn needs_serving_group(call: &Call) -> bool {
         // It moves a hold, but creates none.
         Call::Step { step: Step::Hold(hold), .. } => hold.index == 0,
         Call::Step { step, .. } => !matches!(step, Step::Release { .. } | Step::Split(_)),
-        other => matches!(other, Call::Open { .. }),
+        other => matches!(other, Call::Open { session, .. } if *session < SPLIT_SESSION_MIN),
     }
 }
 
 impl Cluster {
     /// Whether the last map shows a namespace of an earlier map with more partitions.
     pub fn was_split(&self, earlier: &NamespaceInfo) -> bool {
-        let map = self.map();
-        map.namespace(earlier.id).is_some_and(|now| now.spec.partitions > earlier.spec.partitions)
+        self.map().has_split_since(earlier)
     }
 
     /// Runs `copy`, and again on the new map if it fails after one of the namespaces was split.

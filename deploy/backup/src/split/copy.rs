@@ -3,42 +3,41 @@
 use super::Event;
 use super::pace::{Next, Pace, Round};
 use super::parent::{Parent, Setback, Shared, all};
-use super::staging::{Stage, Staging, await_pd};
-use super::stop::stop_at;
+use super::pause::PauseEnd;
+use super::staging::{Stage, Staging};
+use super::waiting::Waiting;
 use crate::cluster::{GROUPS_AT_ONCE, groups_of, unexpected};
 use crate::error::Error;
 use flotilla_base::backoff::Backoff;
-use flotilla_topology::api::{ClusterMap, SplitRequest};
-use flotilla_topology::ids::Epoch;
+use flotilla_topology::api::ClusterMap;
 use flotilla_topology::units::format_size;
 use std::time::{Duration, Instant};
 
 /// Parents whose rows are copied at the same time. Each has about 16 MiB in memory.
-const COPIES_AT_ONCE: usize = 4;
+pub(super) const COPIES_AT_ONCE: usize = 4;
 /// Parents whose last entries are copied at the same time.
-const TAILS_AT_ONCE: usize = 64;
+pub(super) const TAILS_AT_ONCE: usize = 64;
 /// Rounds in a row that may fail because a node has.
 const FAILED_ROUNDS_MAX: u32 = 4;
 /// Pauses that may end without a swap.
 const PAUSES_MAX: u32 = 10;
 /// The time that clients get between two pauses.
-const BETWEEN_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(8));
-/// The time for nodes to learn of a pause, and so to stop redirecting cluster clients.
-const NOTICE_TIME: Duration = Duration::from_millis(40);
+const BETWEEN_PAUSES: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(6));
+/// A synced namespace adds a random time up to this, because two clusters that are frozen at once
+/// block each other's drain. It is longer than such a pause.
+const JITTER_MAX: Duration = Duration::from_secs(2);
+/// The time between two rounds while PD puts the pause off.
+const WAITING_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the operator and PD get the progress.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How a pause has ended.
-enum PauseEnd {
-    Swapped { began: Instant },
-    Resumed(String),
-}
+pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// One run of the command on one staging namespace.
 pub(super) struct Copier<'a> {
     pub(super) shared: &'a Shared<'a>,
     pub(super) staging: Staging<'a>,
     pub(super) force: bool,
+    pub(super) is_synced: bool,
+    pub(super) wait_limit: Duration,
     pub(super) notify: &'a dyn Fn(Event<'_>),
 }
 
@@ -63,21 +62,15 @@ impl Copier<'_> {
 
     async fn begin(&self, map: &ClusterMap) -> Result<Vec<Parent<'_>>, Setback> {
         let staged = groups_of(map, map.namespace(self.staging.id).ok_or_else(unexpected)?);
-        let sizes =
-            self.shared.cluster.recent_status().map(|it| it.facts.groups).unwrap_or_default();
-        let begun = map.groups_of(self.staging.target).map(|info| {
-            let bytes = sizes.iter().find(|it| it.group == info.id).map_or(0, |it| it.bytes);
-            Parent::begin(self.shared, (info, bytes), (&staged[..], map.epoch))
-        });
+        let parents = map.groups_of(self.staging.target);
+        let begun = parents.map(|info| Parent::begin(self.shared, info, (&staged[..], map.epoch)));
         all(GROUPS_AT_ONCE, begun).await
     }
 
     async fn report_until_dropped(&self) {
         let began = Instant::now();
         loop {
-            let progress = self.shared.estimate.borrow().progress(began.elapsed());
-            let bytes = self.shared.estimate.borrow().copied();
-            (self.notify)(Event::Copied { progress, bytes });
+            let progress = self.shared.show_progress(began, self.notify);
             if self.staging.report(progress).await == Ok(Stage::Dropped) {
                 return;
             }
@@ -87,12 +80,21 @@ impl Copier<'_> {
 
     async fn copy_and_swap(&self, parents: &mut [Parent<'_>]) -> Result<Instant, Setback> {
         let (mut pauses, mut backoff) = (0, BETWEEN_PAUSES);
+        let mut waiting = Waiting::new(self.wait_limit);
         loop {
             self.catch_up(parents).await?;
             let why = match self.try_swap(parents).await? {
                 PauseEnd::Swapped { began } => return Ok(began),
                 PauseEnd::Resumed(why) => why,
+                PauseEnd::PutOff(reasons) => {
+                    for reason in waiting.note(reasons, Instant::now())? {
+                        (self.notify)(Event::Delayed(&reason));
+                    }
+                    tokio::time::sleep(WAITING_INTERVAL).await;
+                    continue;
+                }
             };
+            waiting.suspend();
             pauses += 1;
             if pauses == PAUSES_MAX {
                 let line =
@@ -100,7 +102,8 @@ impl Copier<'_> {
                 return Err(Error::Refused(line).into());
             }
             (self.notify)(Event::Delayed(&format!("trying the pause again, because {why}")));
-            tokio::time::sleep(backoff.next_pause()).await;
+            let jitter = JITTER_MAX.mul_f64(if self.is_synced { rand::random() } else { 0.0 });
+            tokio::time::sleep(backoff.next_pause() + jitter).await;
         }
     }
 
@@ -126,60 +129,16 @@ impl Copier<'_> {
             (failures, next) = (0, pace.after(round, began.elapsed()));
             if next == Next::GiveUp {
                 let behind = format_size(round.log_bytes);
+                let writers = if self.is_synced { "clients and peers" } else { "clients" };
                 return Err(Setback::Failed(Error::Refused(format!(
-                    "clients write faster than the split copies, and it stays {behind} behind: \
+                    "{writers} write faster than the split copies, and it stays {behind} behind: \
                      lower the write rate, or run this command closer to the nodes"
                 ))));
             }
             // The first round after the rows still has a long log to replay.
             at_once = if round.copied_rows { COPIES_AT_ONCE } else { TAILS_AT_ONCE };
-            stop_at("copying").await;
+            self.shared.stop_at("copying").await;
         }
         Ok(())
     }
-
-    async fn try_swap(&self, parents: &mut [Parent<'_>]) -> Result<PauseEnd, Setback> {
-        let (pd, staging, force) = (&self.staging, self.staging.id, self.force);
-        let attempt = match pd.ask(SplitRequest::Pause { staging, force }).await {
-            Ok(Stage::Pausing(attempt)) => attempt,
-            Ok(Stage::Copying) => return Ok(PauseEnd::Resumed("PD did not begin it".to_owned())),
-            Ok(Stage::Swapped | Stage::Dropped) => return Err(Setback::Superseded),
-            // The log grows until PD is back, so another round comes first.
-            Err(Error::Unreachable(why)) => {
-                pd.end_pause().await?;
-                return Ok(PauseEnd::Resumed(why));
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let began = Instant::now();
-        let mut done = freeze_and_seal(parents, attempt).await;
-        if done.is_ok() {
-            match await_pd(|| pd.ask(SplitRequest::Swap { staging, attempt })).await {
-                Ok(Stage::Swapped) => return Ok(PauseEnd::Swapped { began }),
-                Ok(_) => {}
-                Err(error @ Error::Unreachable(_)) => return Err(error.into()),
-                Err(error) => done = Err(error.into()),
-            }
-        }
-        match (pd.resume(attempt).await?, done) {
-            (Stage::Swapped, _) => Ok(PauseEnd::Swapped { began }),
-            (Stage::Dropped, _) => Err(Setback::Superseded),
-            // If another run has the children, the next round shows that.
-            (_, Ok(()) | Err(Setback::Superseded)) => {
-                Ok(PauseEnd::Resumed("PD ended it before the last writes were copied".to_owned()))
-            }
-            (_, Err(Setback::Failed(Error::Unreachable(why)))) => Ok(PauseEnd::Resumed(why)),
-            (_, Err(setback)) => Err(setback),
-        }
-    }
-}
-
-async fn freeze_and_seal(parents: &mut [Parent<'_>], attempt: Epoch) -> Result<(), Setback> {
-    stop_at("paused").await;
-    tokio::time::sleep(NOTICE_TIME).await;
-    all(parents.len(), parents.iter_mut().map(|it| it.freeze(attempt))).await?;
-    stop_at("frozen").await;
-    all(TAILS_AT_ONCE, parents.iter_mut().map(|it| it.seal(attempt))).await?;
-    stop_at("sealed").await;
-    Ok(())
 }

@@ -90,8 +90,10 @@ pub(super) fn slowest(held: Position, children: &[Option<CopyCheckpoint>]) -> Co
 pub(super) struct Feed {
     pub(super) run: u64,
     routing: Routing,
-    /// In the order of their slots, which are together the parent's.
+    /// In the order of their slots, which with `skipped` are the parent's.
     pub(super) children: Vec<Child>,
+    /// The slots of the children that a refill leaves alone, in order.
+    pub(super) skipped: Vec<SlotRange>,
     /// What the children have once no batch is unsent.
     pub(super) checkpoint: CopyCheckpoint,
     /// The child of the latest row. The next row usually has the same.
@@ -105,7 +107,7 @@ impl Feed {
         children: Vec<Child>,
         checkpoint: CopyCheckpoint,
     ) -> Feed {
-        Feed { run, routing, children, checkpoint, latest: 0 }
+        Feed { run, routing, children, skipped: Vec::new(), checkpoint, latest: 0 }
     }
 
     /// Adds the operations of the next entries of the log.
@@ -170,7 +172,9 @@ impl Feed {
                 if !children[self.latest].slots.contains(slot) {
                     let index = children.partition_point(|it| it.slots.last.0 < slot.0);
                     if index == children.len() || !children[index].slots.contains(slot) {
-                        return Err(FeedError::ForeignSlot(slot.0));
+                        let index = self.skipped.partition_point(|it| it.last < slot);
+                        let skipped = self.skipped.get(index).filter(|it| it.contains(slot));
+                        return skipped.map(|_| bytes).ok_or(FeedError::ForeignSlot(slot.0));
                     }
                     self.latest = index;
                 }
@@ -179,6 +183,8 @@ impl Feed {
             Destination::All => {
                 children.iter_mut().for_each(|it| it.push(op.clone(), bytes, run, checkpoint));
             }
+            Destination::First
+                if self.skipped.first().is_some_and(|it| it.first < children[0].slots.first) => {}
             Destination::First => children[0].push(op, bytes, run, checkpoint),
             Destination::Nowhere => {}
         }

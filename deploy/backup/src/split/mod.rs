@@ -7,23 +7,27 @@
 mod copy;
 mod estimate;
 mod feed;
+mod opening;
 mod pace;
 mod parent;
+mod pause;
+mod refill;
 mod staging;
 mod stop;
+mod waiting;
 
-use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
+#[doc(hidden)]
+pub use stop::stop_at;
+
+use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use copy::Copier;
-use flotilla_group::messages::backup::{
-    Answer, CopyCheckpoint, Position, SplitGate, SplitStep, Step,
-};
+use flotilla_group::messages::backup::{Answer, CopyCheckpoint, Position, SplitStep, Step};
 use flotilla_topology::api::{
     ClusterMap, OperationState, SchedulePlan, SplitProgress, SplitRequest,
 };
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::SplitPhase;
-use futures::{StreamExt, TryStreamExt, stream};
 use parent::{Setback, Shared};
 use staging::{Stage, Staging, await_pd};
 use std::cell::Cell;
@@ -37,7 +41,8 @@ const CONTESTS_MAX: u32 = 3;
 /// How long a split waits for PD to delete the old groups of the previous one.
 const EARLIER_SPLIT_TIMEOUT: Duration = Duration::from_secs(120);
 const MAP_POLL_INTERVAL: Duration = Duration::from_millis(200);
-const OPEN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The default of [`Splitter::wait_limit`].
+const WAIT_LIMIT: Duration = Duration::from_secs(600);
 /// How long an interrupted command tries to end its pause. PD also ends it by itself.
 const INTERRUPT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -56,7 +61,7 @@ pub enum Event<'a> {
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Finished {
-    /// Whether the groups had not been swapped before this command.
+    /// Whether the groups had not been swapped before this command, or it has refilled one.
     pub changed: bool,
     /// PD's description.
     pub plan: Vec<String>,
@@ -73,15 +78,39 @@ pub struct Splitter<'a> {
     name: &'a str,
     partitions: u32,
     force: bool,
+    wait_limit: Duration,
+    all_clusters: bool,
     staging: Cell<Option<Staging<'a>>>,
     is_swapped: Cell<bool>,
+    needs_refill: Cell<bool>,
 }
 
 impl<'a> Splitter<'a> {
     /// `force` accepts that commands have recently mixed slots.
     pub fn new(cluster: &'a Cluster, name: &'a str, partitions: u32, force: bool) -> Splitter<'a> {
-        let (staging, is_swapped) = Default::default();
-        Splitter { cluster, name, partitions, force, staging, is_swapped }
+        let (staging, is_swapped, needs_refill) = Default::default();
+        let wait_limit = WAIT_LIMIT;
+        Splitter {
+            cluster,
+            name,
+            partitions,
+            force,
+            wait_limit,
+            all_clusters: false,
+            staging,
+            is_swapped,
+            needs_refill,
+        }
+    }
+
+    /// Limits how long a finished copy waits until its peers and links allow the swap.
+    pub fn wait_limit(self, wait_limit: Duration) -> Splitter<'a> {
+        Splitter { wait_limit, ..self }
+    }
+
+    /// Whether this is a step of `--all-clusters`, which needs other advice.
+    pub fn all_clusters(self, all_clusters: bool) -> Splitter<'a> {
+        Splitter { all_clusters, ..self }
     }
 
     /// Starts or resumes the split, and returns when the new groups serve.
@@ -106,7 +135,9 @@ impl<'a> Splitter<'a> {
             let staging = Staging { cluster, name, target: target.id, id, child };
             self.staging.set(Some(staging));
             let shared = Shared::new(cluster, target.options.routing);
-            let copied = Copier { shared: &shared, staging, force, notify }.run(&map).await;
+            let (is_synced, wait_limit) = (target.spec.synced, self.wait_limit);
+            let copier = Copier { shared: &shared, staging, force, is_synced, wait_limit, notify };
+            let copied = Box::pin(copier.run(&map)).await;
             (finished.changed, finished.bytes) = (true, shared.estimate.borrow().copied());
             let why = match copied {
                 Ok(paused) => break (children, Some(paused)),
@@ -128,13 +159,8 @@ impl<'a> Splitter<'a> {
             notify(Event::Delayed(&format!("starting over: {why}")));
         };
         self.is_swapped.set(true);
-        stop::stop_at("swapped").await;
-        // A namespace may also have had this many partitions from the start.
-        let map = cluster.map();
-        let has_parents = finished.changed
-            || map.namespace_named(name).is_some_and(|it| map.split_of(it.id).is_some());
-        let opened = stream::iter(children).map(|child| self.await_open(child, has_parents));
-        opened.buffer_unordered(GROUPS_AT_ONCE).try_collect::<()>().await.map_err(|error| {
+        stop_at(&cluster.map().name, "swapped").await;
+        self.open_children(&children, &mut finished, notify).await.map_err(|error| {
             error.within("the groups are swapped, but ", "; see `flotilla status`")
         })?;
         Ok(Finished { pause: paused.map(|at| at.elapsed()), ..finished })
@@ -149,13 +175,18 @@ impl<'a> Splitter<'a> {
 
     /// How to go on with an unfinished split, as the end of a message.
     pub fn advice(&self) -> String {
-        if self.is_swapped.get() {
+        if self.needs_refill.get() {
+            return "; some new groups serve nothing until you repeat this command".to_owned();
+        } else if self.is_swapped.get() && self.all_clusters {
+            return "; repeat this command to resume".to_owned();
+        } else if self.is_swapped.get() {
             return "; the groups are swapped, and the split finishes by itself".to_owned();
         }
         format!(
             "; repeat this command to resume, or give up with `flotilla namespace split {} \
-             --cancel`",
-            self.name
+             --cancel{}`",
+            self.name,
+            if self.all_clusters { " --all-clusters" } else { "" }
         )
     }
 
@@ -188,7 +219,7 @@ impl<'a> Splitter<'a> {
                 let failed = own.filter(|it| it.state == OperationState::Failed);
                 Ok(Some(failed.ok_or_else(|| self.cancelled())?.detail.clone()))
             }
-            (_, Setback::Gap(_)) => Err(unexpected()),
+            (_, Setback::Gap(_) | Setback::NotFrozen(_)) => Err(unexpected()),
             (_, Setback::Superseded) => Err(Error::Refused(format!(
                 "another command has taken over the split of `{}`: let it finish, or repeat this \
                  one if it has ended",
@@ -214,23 +245,6 @@ impl<'a> Splitter<'a> {
             }
         }
         Ok(())
-    }
-
-    async fn await_open(&self, child: GroupId, has_parent: bool) -> Result<()> {
-        let began = Instant::now();
-        while began.elapsed() < LEADER_TIMEOUT {
-            match self.cluster.step(child, Step::Split(SplitStep::Inspect), LEADER_TIMEOUT).await? {
-                Answer::Split(state) if state.gate == SplitGate::Staged => {
-                    tokio::time::sleep(OPEN_POLL_INTERVAL).await;
-                }
-                Answer::Split(state) if has_parent && state.lineage.is_none() => {
-                    return Err(Error::Refused(format!("group {child} has lost its data")));
-                }
-                Answer::Split(_) => return Ok(()),
-                _ => return Err(unexpected()),
-            }
-        }
-        Err(Error::Unreachable(format!("group {child} does not serve yet")))
     }
 
     async fn ask(&self, request: SplitRequest) -> Result<SchedulePlan> {

@@ -2,6 +2,7 @@
 //!
 //! Any future here may be dropped: a batch stays in the [`Feed`] until it is acknowledged.
 
+use super::Event;
 use super::estimate::Estimate;
 use super::feed::{Child, Feed, FeedError, batch_bytes, slowest};
 use super::pace::Round;
@@ -12,11 +13,14 @@ use crate::log::{self, ENTRY_BYTES_MAX, Selection};
 use bytes::Bytes;
 use flotilla_group::messages::backup::{Answer, Call, Hold, Position, SplitState, SplitStep, Step};
 use flotilla_model::view::Row;
-use flotilla_topology::api::GroupInfo;
+use flotilla_topology::api::{GroupInfo, SplitProgress};
 use flotilla_topology::ids::{Epoch, GroupId};
 use flotilla_topology::routing::Routing;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
@@ -37,6 +41,8 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(2);
 const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// During a pause, a group that does not take a request for this long ends the attempt.
 const PAUSED_TIMEOUT: Duration = Duration::from_millis(400);
+/// The limit of a freeze even if a node is silent.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Why a copy cannot go on.
 #[derive(Debug)]
@@ -45,6 +51,8 @@ pub(super) enum Setback {
     Gap(GroupId),
     /// A group has left this run or this attempt.
     Superseded,
+    /// This parent has not taken its freeze in time. That ends only the pause.
+    NotFrozen(GroupId),
     Failed(Error),
 }
 
@@ -61,6 +69,8 @@ pub(super) struct Shared<'a> {
     pub(super) run: u64,
     pub(super) routing: Routing,
     pub(super) estimate: RefCell<Estimate>,
+    /// The bytes on disk of each group.
+    sizes: BTreeMap<GroupId, u64>,
     /// Locked while an entry that takes several answers is in memory.
     large_entry: tokio::sync::Mutex<()>,
     /// The free part of [`WINDOW_BYTES`].
@@ -71,7 +81,25 @@ impl<'a> Shared<'a> {
     pub(super) fn new(cluster: &'a Cluster, routing: Routing) -> Shared<'a> {
         let (estimate, large_entry) = Default::default();
         let window = Semaphore::new(WINDOW_BYTES);
-        Shared { cluster, run: rand::random(), routing, estimate, large_entry, window }
+        let groups = cluster.recent_status().map(|it| it.facts.groups).unwrap_or_default();
+        let sizes = groups.iter().map(|it| (it.group, it.bytes)).collect();
+        Shared { cluster, run: rand::random(), routing, estimate, sizes, large_entry, window }
+    }
+
+    /// Shows the operator the progress of a run that began then, and returns it.
+    pub(super) fn show_progress(
+        &self,
+        began: Instant,
+        notify: &dyn Fn(Event<'_>),
+    ) -> SplitProgress {
+        let estimate = self.estimate.borrow();
+        let progress = estimate.progress(began.elapsed());
+        notify(Event::Copied { progress, bytes: estimate.copied() });
+        progress
+    }
+
+    pub(super) async fn stop_at(&self, state: &str) {
+        stop_at(&self.cluster.map().name, state).await;
     }
 
     /// Sends a batch once the window has room for it. A larger one takes the whole window.
@@ -97,7 +125,7 @@ fn state_in(answer: Answer) -> Result<SplitState, Setback> {
     }
 }
 
-async fn step(
+pub(super) async fn step(
     cluster: &Cluster,
     group: GroupId,
     step: SplitStep,
@@ -157,6 +185,8 @@ pub(super) struct Parent<'a> {
     hold_moved: Instant,
     /// The answer to the latest freeze.
     frozen: SplitState,
+    /// Whether this is a refill after the swap.
+    is_retired: bool,
 }
 
 impl<'a> Parent<'a> {
@@ -164,28 +194,41 @@ impl<'a> Parent<'a> {
     /// children of all parents by slot, and is from the map with the epoch `since`.
     pub(super) async fn begin(
         shared: &'a Shared<'a>,
-        (info, stored_bytes): (&GroupInfo, u64),
+        info: &GroupInfo,
         (staged, since): (&[&GroupInfo], Epoch),
     ) -> Result<Parent<'a>, Setback> {
-        let (cluster, run, group) = (shared.cluster, shared.run, info.id);
-        let own = staged.iter().filter(|it| it.slots.intersects(&info.slots));
-        let children = Vec::from_iter(own.map(|it| Child::new(it.id, it.slots)));
-        if children.is_empty() {
+        let own =
+            Vec::from_iter(staged.iter().copied().filter(|it| it.slots.intersects(&info.slots)));
+        if own.is_empty() {
             return Err(unexpected().into());
         }
-        let held = step(cluster, group, SplitStep::Follow { since }, LEADER_TIMEOUT).await?.at;
+        let held =
+            step(shared.cluster, info.id, SplitStep::Follow { since }, LEADER_TIMEOUT).await?;
+        Parent::take_over(shared, info, &own, held.at).await
+    }
+
+    /// Begins this run in some children. If all are empty, the copy starts at `held`.
+    pub(super) async fn take_over(
+        shared: &'a Shared<'a>,
+        info: &GroupInfo,
+        children: &[&GroupInfo],
+        held: Position,
+    ) -> Result<Parent<'a>, Setback> {
+        let (cluster, run, group) = (shared.cluster, shared.run, info.id);
+        let children = Vec::from_iter(children.iter().map(|it| Child::new(it.id, it.slots)));
         let begin = SplitStep::Begin { parent: group, run };
         let begun =
             children.iter().map(|it| step(cluster, it.group, begin.clone(), LEADER_TIMEOUT));
         let states = all(CHILDREN_AT_ONCE, begun).await?;
         let checkpoint = slowest(held, &Vec::from_iter(states.into_iter().map(|it| it.checkpoint)));
+        let stored_bytes = shared.sizes.get(&group).copied().unwrap_or(0);
         shared.estimate.borrow_mut().add(group, info.slots.last, stored_bytes, &checkpoint);
         let mut feed = Feed::new(run, shared.routing, children, checkpoint);
         // A child keeps its earlier checkpoint while it has only a part of a batch. So an empty
         // batch takes that back to this run's start, before any row goes back in time.
         feed.checkpoint_all();
         let frozen = SplitState::default();
-        Ok(Parent { shared, group, feed, hold_moved: Instant::now(), frozen })
+        Ok(Parent { shared, group, feed, hold_moved: Instant::now(), frozen, is_retired: false })
     }
 
     fn has_rows_left(&self) -> bool {
@@ -214,6 +257,16 @@ impl<'a> Parent<'a> {
         Ok(round)
     }
 
+    /// Copies the remaining rows of a retired parent, except those of the `skipped` slots.
+    pub(super) async fn copy_retired(&mut self, skipped: Vec<SlotRange>) -> Result<(), Setback> {
+        (self.is_retired, self.feed.skipped) = (true, skipped);
+        while self.has_rows_left() {
+            self.copy_from_snapshot().await?;
+            self.feed.checkpoint_all();
+        }
+        self.flush(LEADER_TIMEOUT).await
+    }
+
     async fn copy_from_snapshot(&mut self) -> Result<Round, Setback> {
         let (cluster, session, group) = (self.shared.cluster, self.shared.run, self.group);
         let opened =
@@ -236,6 +289,10 @@ impl<'a> Parent<'a> {
     }
 
     async fn copy_rows(&mut self, node: &str, at: Position) -> Result<Round, Setback> {
+        if self.is_retired {
+            // Its log has changed no copied row since the freeze, and is not retained.
+            self.feed.checkpoint.log = at;
+        }
         let round = self.replay(at, LEADER_TIMEOUT).await?;
         self.check_position(at)?;
         let (shared, group, began) = (self.shared, self.group, Instant::now());
@@ -245,7 +302,7 @@ impl<'a> Parent<'a> {
             let read = read_rows(shared, (node, group), from);
             let ((rows, next), ()) = future::try_join(read, self.flush(LEADER_TIMEOUT)).await?;
             if self.feed.checkpoint.bytes > 0 {
-                stop_at("copying").await;
+                shared.stop_at("copying").await;
             }
             self.feed.add_rows(rows, next).map_err(|error| self.cannot_copy(&error))?;
             shared.estimate.borrow_mut().advance(group, &self.feed.checkpoint);
@@ -312,15 +369,20 @@ impl<'a> Parent<'a> {
     }
 
     pub(super) async fn freeze(&mut self, attempt: Epoch) -> Result<(), Setback> {
-        let freeze = Step::Split(SplitStep::Freeze { attempt });
-        let answer = self.shared.cluster.step(self.group, freeze, PAUSED_TIMEOUT).await;
-        self.frozen = state_in(answer.map_err(|error| match error {
-            Error::Unreachable(_) => {
-                error.within("", " (a large command or a restore may be running)")
+        let (cluster, group) = (self.shared.cluster, self.group);
+        let freeze = step(cluster, group, SplitStep::Freeze { attempt }, PAUSED_TIMEOUT);
+        self.frozen = match tokio::time::timeout(FREEZE_TIMEOUT, freeze).await {
+            Ok(Err(Setback::Failed(Error::Unreachable(_)))) | Err(_) => {
+                return Err(Setback::NotFrozen(group));
             }
-            error => error,
-        })?)?;
+            Ok(frozen) => frozen?,
+        };
         Ok(())
+    }
+
+    /// The group and the timestamp of its latest freeze, if it is synced.
+    pub(super) fn last_timestamp(&self) -> Option<(GroupId, Hlc)> {
+        Some((self.group, self.frozen.frozen?))
     }
 
     /// Copies the rest of the frozen parent, and seals its children.
@@ -328,12 +390,21 @@ impl<'a> Parent<'a> {
         let inheritance = self.frozen.inheritance.take().ok_or_else(unexpected)?;
         self.replay(self.frozen.at, PAUSED_TIMEOUT).await?;
         self.check_position(self.frozen.at)?;
-        let (shared, run, inheritance) = (self.shared, self.feed.run, &inheritance);
+        self.seal_children(attempt, &inheritance, PAUSED_TIMEOUT).await
+    }
+
+    pub(super) async fn seal_children(
+        &mut self,
+        attempt: Epoch,
+        inheritance: &Bytes,
+        timeout: Duration,
+    ) -> Result<(), Setback> {
+        let (shared, run) = (self.shared, self.feed.run);
         let seals = self.feed.children.iter_mut().map(|child| async move {
-            load(shared, child, PAUSED_TIMEOUT).await?;
+            load(shared, child, timeout).await?;
             let (batches, start, inheritance) = (child.batches, child.at, inheritance.clone());
             let seal = SplitStep::Seal { run, batches, attempt, inheritance, start };
-            step(shared.cluster, child.group, seal, PAUSED_TIMEOUT).await
+            step(shared.cluster, child.group, seal, timeout).await
         });
         all(CHILDREN_AT_ONCE, seals).await.map(drop)
     }

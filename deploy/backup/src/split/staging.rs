@@ -52,7 +52,7 @@ impl Staging<'_> {
         Ok(self.stage_in(&self.cluster.advance_split(self.name, request).await?))
     }
 
-    fn stage_in(&self, map: &ClusterMap) -> Stage {
+    pub(super) fn stage_in(&self, map: &ClusterMap) -> Stage {
         match (map.group(self.child), map.split_order(self.target).role) {
             (None, _) => Stage::Dropped,
             (Some(child), _) if child.namespace != self.id => Stage::Swapped,

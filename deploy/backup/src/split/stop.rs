@@ -4,14 +4,15 @@ use crate::error::blocking;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// With the feature `lab`, waits for standard input the first time that the chosen state is
-/// reached.
-pub(super) async fn stop_at(state: &str) {
+/// reached. `CLUSTER:STATE` chooses a state in one cluster.
+pub async fn stop_at(cluster: &str, state: &str) {
     static STOPPED: AtomicBool = AtomicBool::new(false);
     if cfg!(feature = "lab")
-        && std::env::var("FLOTILLA_SPLIT_STOP_AT").is_ok_and(|chosen| chosen == state)
+        && let Ok(chosen) = std::env::var("FLOTILLA_SPLIT_STOP_AT")
+        && (chosen == state || chosen.rsplit_once(':') == Some((cluster, state)))
         && !STOPPED.swap(true, Ordering::Relaxed)
     {
-        println!("stopped at {state}");
+        println!("stopped at {chosen}");
         // An unreadable input is as good as its end.
         let _ = blocking(|| std::io::stdin().read_line(&mut String::new())).await;
     }

@@ -40,6 +40,9 @@ impl Touched {
                     let install = Install::decode(value).map_err(io::Error::other)?;
                     touched.keys.entry((install.staged.id.slot, install.key)).or_default();
                 }
+                // The child of a split writes its parent's row again when it opens.
+                RowOp::Put { key, value, .. }
+                    if key[..] == [keys::SYNCED] && rows.get(key)?.as_ref() == Some(value) => {}
                 RowOp::Put { key, .. } | RowOp::Delete { key } => {
                     if key[..] == [keys::SYNCED] {
                         return Ok(None);
@@ -80,5 +83,21 @@ impl Touched {
             _ => {}
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn enabling_sync_affects_every_key_but_inheriting_it_affects_none() {
+        let (key, value) = (keys::single(keys::SYNCED), Bytes::from_static(b"since"));
+        let inherited = BTreeMap::from([(key.clone(), value.clone())]);
+        let ops = [RowOp::Put { key, value, parts: 0 }];
+        for (rows, expected) in [(BTreeMap::new(), None), (inherited, Some(0))] {
+            let touched = Touched::by(&ops, &rows, SlotRange::partition(0, 2)).unwrap();
+            assert_eq!(touched.map(|it| it.keys.len()), expected);
+        }
     }
 }

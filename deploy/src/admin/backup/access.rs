@@ -157,6 +157,7 @@ pub fn exit(error: Error) -> anyhow::Error {
     let code = match error {
         Error::Usage(_) => exit::USAGE,
         Error::Unreachable(_) => exit::CANNOT_CONNECT,
+        Error::TimedOut(_) => exit::TIMED_OUT,
         Error::Refused(_) | Error::Incomplete(_) | Error::Damaged { .. } | Error::Storage(_) => {
             exit::FAILED
         }

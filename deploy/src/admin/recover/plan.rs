@@ -99,7 +99,9 @@ impl Advice {
     /// Problems have no typed remedies, and many pass by themselves, such as a backlog.
     fn of_cluster(status: &Status) -> Option<(Advice, String)> {
         let name = &status.map.name;
-        let Some(first) = status.problems.first() else {
+        let mut problems = status.problems.iter().enumerate();
+        let first = problems.find(|(index, _)| !status.facts.staging_problems.contains(index));
+        let Some((_, first)) = first else {
             let is_syncing = status.links.iter().any(|link| link.state == LinkState::Merging);
             return is_syncing.then(|| (Advice::Wait, format!("`{name}` is sending a full sync")));
         };

@@ -37,6 +37,7 @@ pub(super) async fn run(
         let plan = match (args.damage, args.auto) {
             _ if args.tools => DrillPlan::tools(seed),
             _ if args.repairs => DrillPlan::repairs(seed),
+            _ if args.splits => DrillPlan::splits(seed),
             (true, _) => DrillPlan::damaged(seed),
             (false, true) => DrillPlan::automatic(seed),
             (false, false) => DrillPlan::of(seed),

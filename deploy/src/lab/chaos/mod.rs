@@ -109,6 +109,9 @@ pub struct ChaosArgs {
     /// In drill, repair or force-recover a node, or stop what ok-to-stop approves. Implies --auto.
     #[arg(long, conflicts_with_all = ["damage", "tools"])]
     repairs: bool,
+    /// In drill, disturb a split of a synced namespace in all clusters. The seed chooses its home.
+    #[arg(long, conflicts_with_all = ["auto", "damage", "tools", "repairs"])]
+    splits: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -362,8 +365,14 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
-    let ChaosArgs { auto, damage, tools, repairs, .. } = args;
-    let flags = [("auto", auto), ("damage", damage), ("tools", tools), ("repairs", repairs)];
+    let ChaosArgs { auto, damage, tools, repairs, splits, .. } = args;
+    let flags = [
+        ("auto", auto),
+        ("damage", damage),
+        ("tools", tools),
+        ("repairs", repairs),
+        ("splits", splits),
+    ];
     for (flag, is_set) in flags {
         if is_set && !args.is(DRILL) && (flag, args.one()) != ("auto", Some(One::DiskFull)) {
             return Err(Exit::usage(format!("--{flag} applies only to --scenario drill")));

@@ -1,7 +1,9 @@
 //! Archives, exports and backups of a namespace that is split.
 
 use super::command::{Diagnosis, Splitting, expect_partitions, map};
-use crate::harness::{Demo, Process, busy, flotilla, json, moment, path, refused, select, send};
+use crate::harness::{
+    Demo, LEVEL_UNKNOWN, Process, busy, flotilla, json, moment, path, refused, select, send,
+};
 use crate::tools::backup::archive::{caught_up, follow};
 use crate::tools::backup::data::{Writers, assert_same, contents, fill_every_type};
 use crate::tools::backup::export::Export;
@@ -21,11 +23,19 @@ fn start() -> Demo {
 
 /// Changes keys of several slots, and returns the state afterwards.
 fn change(demo: &Demo, round: usize) -> Past {
-    let mut redis = demo.redis("east", 0);
+    change_in(demo, "east", round)
+}
+
+/// The same in any region. The state is that of east, once the changes have arrived there.
+fn change_in(demo: &Demo, region: &str, round: usize) -> Past {
+    let mut redis = demo.redis(region, 0);
     for line in ["DEL string:#", "HDEL hash f1#", "EXPIRE set 900#", "RPUSH list #", "SET mark #"] {
         send(&mut redis, &line.replace('#', &round.to_string()));
     }
-    (moment(), contents(&mut redis))
+    if region != "east" {
+        assert_eq!(send(&mut redis, "WAITDC 1 8000"), "1");
+    }
+    (moment(), contents(&mut demo.redis("east", 0)))
 }
 
 /// Splits `default`, and does not wait until its old groups are dropped.
@@ -64,7 +74,7 @@ impl<'a> Followers<'a> {
         if let Some(mut archiver) = self.archiver.take() {
             archiver.kill();
         }
-        let options = ["--state", &self.demo.state, "--namespace", "default"];
+        let options = ["--state", &self.demo.state, "--cluster", "east", "--namespace", "default"];
         self.archiver = Some(follow(&self.archive, &options));
         self.export.follow(&options);
     }
@@ -87,7 +97,17 @@ impl<'a> Followers<'a> {
 
     fn restores(&self, (at_ms, expected): &Past, partitions: u32) {
         let (demo, at, name) = (self.demo, at_ms.to_string(), format!("at{at_ms}"));
-        demo.does(&["restore", "--from", &self.archive, "--at", &at, "--into", &name]);
+        demo.does(&[
+            "restore",
+            "--from",
+            &self.archive,
+            "--at",
+            &at,
+            "--into",
+            &name,
+            "--cluster",
+            "east",
+        ]);
         assert_same(&contents(&mut select(demo.redis("east", 0), &name)), expected);
         assert_eq!(map(demo).namespace_named(&name).unwrap().spec.partitions, partitions);
     }
@@ -157,6 +177,36 @@ fn followers_that_are_stopped_or_killed_at_a_swap_continue_without_a_gap() {
     let at = between.0.to_string();
     demo.does(&["restore", "--from", &followers.archive, "--at", &at, "--in-place"]);
     assert_eq!(send(&mut demo.redis("east", 0), "GET mark"), "2");
+    drop((diagnosis, followers));
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_archive_and_an_export_of_a_synced_namespace_follow_the_splits_of_both_regions() {
+    let _machine = busy();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "10ms"]);
+    let mut east = demo.redis("east", 0);
+    east.accepts(&["XADD", "first", "*", "f", "v"], LEVEL_UNKNOWN);
+    fill_every_type(&mut east, 20, false);
+    demo.verify_equal();
+    let (diagnosis, mut followers) = (Diagnosis(&demo), Followers::start(&demo));
+    let mut pasts = vec![(change_in(&demo, "west", 1), 1)];
+    for (region, partitions) in [("east", 4), ("west", 3)] {
+        let splitting = Splitting::start_in(&demo, &[region], partitions, Some("copying"));
+        let writers = Writers::start(|| demo.redis("west", 0));
+        splitting.finish();
+        writers.stop();
+        for writer in ["east", "west"] {
+            demo.verify_equal();
+            pasts.push((change_in(&demo, writer, pasts.len() + 1), 4));
+        }
+    }
+    followers.finish(0);
+    followers.exported_rounds(pasts.len());
+    for (past, partitions) in &pasts {
+        followers.restores(past, *partitions);
+    }
     drop((diagnosis, followers));
     demo.stop();
 }

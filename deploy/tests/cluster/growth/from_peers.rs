@@ -49,7 +49,7 @@ fn a_new_copy_refuses_commands_until_its_peer_has_filled_it() {
 }
 
 /// Increments a counter wherever the home is, and checks each reply. Returns the last one.
-fn count(addresses: [String; 2], rounds: Rounds) -> u64 {
+pub fn count(addresses: [String; 2], rounds: Rounds) -> u64 {
     let (mut last, mut at) = (0, 0);
     let mut client = Redis::new(&addresses[at]);
     for _ in rounds {

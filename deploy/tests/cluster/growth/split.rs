@@ -172,7 +172,7 @@ fn refusals_dry_runs_and_a_cancelled_split_change_nothing() {
     refused(split("default --partitions 3 --yes"), "multiple");
     refused(split("default --partitions 2048 --yes"), "1024");
     refused(split("absent --partitions 4 --yes"), "absent");
-    refused(split("shared --partitions 4 --yes"), "--from-peers");
+    demo.does_when_possible(&words("namespace split shared --partitions 4 --dry-run"));
     let unconfirmed = output_text(&split("default --partitions 4"));
     assert!(unconfirmed.contains("--yes"), "{unconfirmed}");
     assert_eq!(groups(), before);

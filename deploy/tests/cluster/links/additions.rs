@@ -1,6 +1,6 @@
 //! Additions from several regions to one score, float, expiring field, HyperLogLog or stream.
 
-mod groups;
+pub mod groups;
 mod older_peer;
 mod three_regions;
 mod tools;

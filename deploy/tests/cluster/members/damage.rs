@@ -68,7 +68,7 @@ fn files(dir: &Path, part: &str) -> Vec<PathBuf> {
     found
 }
 
-fn newest_log(dir: &Path) -> PathBuf {
+pub fn newest_log(dir: &Path) -> PathBuf {
     let mut all = files(&dir.join("log"), ".raftlog");
     all.retain(|path| path.extension().is_some_and(|extension| extension == "raftlog"));
     all.pop().unwrap()
@@ -89,7 +89,7 @@ fn used(file: &Path) -> u64 {
     last.map_or(0, |(at, _)| at as u64 + 1)
 }
 
-fn flip(file: &Path, offset: u64, bit: u8) {
+pub fn flip(file: &Path, offset: u64, bit: u8) {
     let (file, mut byte) =
         (std::fs::File::options().read(true).write(true).open(file).unwrap(), [0]);
     file.read_exact_at(&mut byte, offset).unwrap();

@@ -13,6 +13,7 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 pub(super) const NAMESPACE: &str = "default";
 pub(super) const NODES: usize = 2;
@@ -80,13 +81,22 @@ pub(super) struct Node {
     pub started_ms: u64,
     pub holder: Holder,
     pub claimed_ms: u64,
+    /// The ids of the groups in its map, while that lacks the last swap.
+    pub old_ids: Option<Range<u32>>,
     rate: u64,
 }
 
 impl Node {
     pub(super) fn start(now_ms: u64, rate: u64) -> Node {
         let holder = Holder::default();
-        Node { state: RunState::Running, started_ms: now_ms, holder, claimed_ms: 0, rate }
+        Node {
+            state: RunState::Running,
+            started_ms: now_ms,
+            holder,
+            claimed_ms: 0,
+            old_ids: None,
+            rate,
+        }
     }
 
     pub(super) fn clock(&self, now_ms: u64) -> u64 {
@@ -109,6 +119,10 @@ pub(super) struct Pending {
 /// A cluster's copy of a group.
 #[derive(Clone)]
 pub(super) struct Group {
+    /// The ids under which it is claimed. The children of a split share their parent's model.
+    pub ids: Range<u32>,
+    /// It is frozen, or its children have not opened.
+    pub is_closed_by_split: bool,
     pub progress: Progress,
     /// All its replicas have been down since its last entry.
     pub is_cold: bool,
@@ -136,8 +150,10 @@ pub(super) struct Group {
 }
 
 impl Group {
-    pub(super) fn new(home: Home) -> Group {
+    pub(super) fn new(id: u32, home: Home) -> Group {
         Group {
+            ids: id..id + 1,
+            is_closed_by_split: false,
             progress: Progress::default(),
             is_cold: false,
             held_until_ms: 0,
@@ -156,6 +172,10 @@ impl Group {
             pending: Vec::new(),
             received: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn commits(&self) -> bool {
+        !self.blocked && !self.is_closed_by_split
     }
 
     /// Adopts a greater assignment, which closes the group.
@@ -213,4 +233,11 @@ pub(super) struct Cluster {
     pub groups: Vec<Group>,
     /// Until then each commit takes seconds.
     pub slow_until_ms: u64,
+}
+
+impl Cluster {
+    /// The ids of all its groups.
+    pub(super) fn ids(&self) -> Range<u32> {
+        self.groups[0].ids.start..self.groups[self.groups.len() - 1].ids.end
+    }
 }

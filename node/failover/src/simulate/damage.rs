@@ -67,15 +67,20 @@ impl World {
     }
 
     /// All clusters die, and one starts from a snapshot of its disks before the others return.
-    pub(super) fn restore_a_cluster(&mut self) -> Result<(), Violation> {
+    /// With `splits` that is a standby, which has split since the snapshot.
+    pub(super) fn restore_a_cluster(&mut self, splits: bool) -> Result<(), Violation> {
         self.max_loss_ms = MAX_LOSS_DEFAULT_MS;
         self.set_policy(true, true);
         self.advance(SETTLE_MS)?;
         let (sites, clusters) = (self.voters.len(), self.clusters.len());
-        let (at, age_ms) = (self.pick(2), UNSEEN_MS_MAX + self.pick(8_000) as u64);
+        let at = if splits { 1 } else { self.pick(2) };
+        let age_ms = UNSEEN_MS_MAX + self.pick(8_000) as u64;
         let (groups, disk) = (self.clusters[at].groups.clone(), self.voters[at].disk());
         let delay_ms = [0, 900][self.pick(2)];
         self.disturb(&paths(at, sites - 1)[..1], Some(delay_ms));
+        if splits {
+            self.split(at, |world, _| world.advance(400))?;
+        }
         self.advance(age_ms)?;
         (0..clusters.min(sites - 1)).for_each(|at| self.set_site(at, RunState::Dead));
         let restarted = clusters..if self.pick(2) == 0 { sites } else { 0 };

@@ -16,7 +16,7 @@ pub(super) const RECOVERY_MS: u64 = 10_000;
 const FAULTS_MS: u64 = 30_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Operator {
+pub(super) enum Operator {
     Absent,
     ChangesPolicy,
     /// Also fails over, and accepts what that loses.
@@ -43,7 +43,7 @@ impl World {
             11 => self.pause_the_home_beside_a_damaged_standby()?,
             12 => self.lose_the_home_in_a_long_outage()?,
             13 => self.wipe_a_voter_while_the_home_is_alone()?,
-            _ => return self.restore_a_cluster(),
+            _ => return self.restore_a_cluster(false),
         }
         self.recover()
     }
@@ -152,7 +152,7 @@ impl World {
         Ok(())
     }
 
-    fn random_fault(&mut self, operator: Operator) {
+    pub(super) fn random_fault(&mut self, operator: Operator) {
         let (sites, clusters, home) = (self.voters.len(), self.clusters.len(), self.home());
         let (any, other) = (self.pick(sites), self.pick(sites));
         let site = if self.pick(2) == 0 { home } else { any };
@@ -386,7 +386,7 @@ impl World {
     }
 
     /// If two failovers have crossed, a third cluster may have fenced the home. That needs an operator.
-    fn recover(&mut self) -> Result<(), Violation> {
+    pub(super) fn recover(&mut self) -> Result<(), Violation> {
         self.heal();
         let healed_ms = self.net.now_ms;
         for _ in 0..20 {

@@ -42,6 +42,8 @@ pub(super) struct Acked {
 pub(super) struct History {
     pub log: Vec<String>,
     pub takeovers: usize,
+    /// Some takeover was reported to have lost nothing.
+    pub was_lossless: bool,
     /// When each group last acknowledged a write.
     pub acked_ms: BTreeMap<usize, u64>,
     /// The operator has accepted losses beyond the policy.

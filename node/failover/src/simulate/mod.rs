@@ -15,15 +15,22 @@
 //! | `writes_resume` | Writes resume within 10 s of the loss of the home, and once all faults end. |
 //!
 //! A history has two or three clusters, and clocks drift by 8 %. `--calibrate` injects wrong rules.
+//!
+//! Some seeds run a second history, in which a standby splits: while its strict home dies, among
+//! random faults, or before it starts from an older copy.
 
 mod cluster;
 mod damage;
 mod faults;
 mod history;
 mod network;
+mod splits;
 mod world;
 
 use flotilla_base::flaws::{self, Flaw};
+
+/// One seed in this many also runs a history with splits.
+const SPLITS_EVERY: u64 = 4;
 
 /// The injected bugs that the simulator must detect.
 pub const FLAWS: &[Flaw] = &[
@@ -47,11 +54,17 @@ pub struct Violation {
     pub what: String,
 }
 
-/// Runs one history. Returns its event log, and how many takeovers it had.
+/// Runs the histories of a seed. Returns their event log, and how many takeovers they had.
 pub fn run(seed: u64, flaw: Option<Flaw>) -> (Vec<String>, Result<usize, Violation>) {
     flaws::with(flaw, || {
         let mut world = world::World::new(seed);
-        let end = world.run().map(|()| world.history.takeovers);
+        let mut end = world.run().map(|()| world.history.takeovers);
+        if end.is_ok() && seed.is_multiple_of(SPLITS_EVERY) {
+            let mut second = world::World::new(seed);
+            let result = second.run_with_splits(seed);
+            end = result.map(|()| world.history.takeovers + second.history.takeovers);
+            world.history.log.append(&mut second.history.log);
+        }
         (world.history.log, end)
     })
 }

@@ -94,7 +94,7 @@ impl World {
         for at in 0..clusters {
             let nodes = (0..NODES).map(|_| Node::start(0, world.clock_rate())).collect();
             let map = Terms { home, without: Clusters::new() };
-            let groups = (0..groups).map(|_| Group::new(home)).collect();
+            let groups = (0..groups as u32).map(|it| Group::new(it, home)).collect();
             world.clusters.push(Cluster { map, nodes, groups, slow_until_ms: 0 });
             (0..NODES)
                 .for_each(|node| world.net.after(29 * node as u64, Event::NodeTick(at, node)));
@@ -223,6 +223,7 @@ impl World {
         voter.learn(NAMESPACE, map.home, fenced, clock);
         for takeover in voter.campaign(clock) {
             self.history.takeovers += usize::from(takeover.home.cluster == id(at));
+            self.history.was_lossless |= voter.lossless(&takeover, clock).is_some();
             self.history.note(now_ms, format!("{} makes {takeover:?}", id(at)));
             map.home = map.home.max(takeover.home);
             map.without.insert(takeover.replaces);
@@ -235,13 +236,13 @@ impl World {
     }
 
     fn claim(&mut self, at: usize, index: usize) {
-        let count = self.clusters.len();
+        let (count, ids) = (self.clusters.len(), self.clusters[at].ids());
         let (now_ms, Cluster { nodes, groups, .. }) = (self.net.now_ms, &mut self.clusters[at]);
         let node = &mut nodes[index];
         let clock = node.clock(now_ms);
         let Some(home) = groups.iter().map(|group| group.terms.home).max() else { return };
-        let current = || groups.iter().enumerate().filter(|(_, group)| group.terms.home == home);
-        let without = current().flat_map(|(_, group)| &group.terms.without).copied().collect();
+        let current = || groups.iter().filter(|group| group.terms.home == home);
+        let without = current().flat_map(|group| &group.terms.without).copied().collect();
         let terms = Terms { home, without };
         let permits = |group: &Group| node.holder.lease().permits(&group.guard, &terms, clock);
         let (is_home, leased) = (home.cluster == id(at), groups.iter().all(permits));
@@ -251,23 +252,25 @@ impl World {
             return;
         }
         node.claimed_ms = clock;
-        let led =
-            current().filter(|(_, it)| it.leader == Some(index)).map(|(number, it)| LedGroup {
-                group: GroupId(number as u32),
-                version: it.guard.version,
-                open: it.open,
-                whole: !it.is_cut_off,
-                refusing: it.confirmation.as_ref().is_some_and(Confirmation::refuses),
-                progress: self.reports_progress.then(|| it.progress.clone()),
-                incomplete: false,
-                intact: self.reports_progress
-                    && !it.is_cold
-                    && it.safe_ms(id(at), (0..count).map(id)) > Some(it.progress.started().ms()),
-                reopening: false,
-                blocked: it.blocked,
-                safe_age_ms: it.safe_ms(id(at), (0..count).map(id)).map(|ms| now_ms - ms),
-                mark: it.confirmation.as_ref().and_then(Confirmation::mark),
-            });
+        let ids = node.old_ids.clone().unwrap_or(ids);
+        let led = current().filter(|it| it.leader == Some(index) && !it.is_closed_by_split);
+        let led = led.flat_map(|it| it.ids.clone().map(move |number| (number, it)));
+        let led = led.filter(|(number, _)| ids.contains(number)).map(|(number, it)| LedGroup {
+            group: GroupId(number),
+            version: it.guard.version,
+            open: it.open,
+            whole: !it.is_cut_off,
+            refusing: it.confirmation.as_ref().is_some_and(Confirmation::refuses),
+            progress: self.reports_progress.then(|| it.progress.clone()),
+            incomplete: false,
+            intact: self.reports_progress
+                && !it.is_cold
+                && it.safe_ms(id(at), (0..count).map(id)) > Some(it.progress.started().ms()),
+            reopening: false,
+            blocked: it.blocked,
+            safe_age_ms: it.safe_ms(id(at), (0..count).map(id)).map(|ms| now_ms - ms),
+            mark: it.confirmation.as_ref().and_then(Confirmation::mark),
+        });
         let is_unlinked = |peer: &_| {
             let is_silent =
                 |it: &Group| it.received.get(peer).is_none_or(|(_, ms)| ms + UNLINKED_MS < now_ms);
@@ -277,7 +280,8 @@ impl World {
             unlinked: (0..count).map(id).filter(is_unlinked).collect(),
             hears: groups.iter().any(|group| node.holder.hears(&group.guard, clock)),
             leased: is_home && leased,
-            partitions: groups.len() as u32,
+            partitions: ids.end - ids.start,
+            generation: Some(GroupId(ids.start)),
             led: led.collect(),
             terms,
         };
@@ -296,8 +300,8 @@ impl World {
         let (holder, clock) = (&nodes[index].holder, nodes[index].clock(now_ms));
         for (number, group) in groups.iter_mut().enumerate() {
             let leads = group.leader == Some(index);
-            if leads {
-                lead(group, GroupId(number as u32), holder, count, clock);
+            if leads && !group.is_closed_by_split {
+                lead(group, holder, count, clock);
             }
             let alone = leads && group.confirmation.as_ref().is_some_and(Confirmation::is_alone);
             for write in std::mem::take(&mut group.pending) {
@@ -330,7 +334,7 @@ impl World {
         let Cluster { map, nodes, groups, slow_until_ms } = &mut self.clusters[at];
         let group = &mut groups[number];
         let Some(leader) =
-            group.leader.filter(|it| nodes[*it].state == RunState::Running && !group.blocked)
+            group.leader.filter(|it| nodes[*it].state == RunState::Running && group.commits())
         else {
             return;
         };
@@ -377,7 +381,7 @@ impl World {
         let ((terms, has, written, sent_ms), group) = (body, &mut self.clusters[to].groups[number]);
         let is_old = group.received.get(&id(from)).is_some_and(|(_, later)| *later > sent_ms);
         if is_old
-            || group.blocked
+            || !group.commits()
             || group.is_restored
             || sent_ms <= self.rejoined_ms
             || group.terms.without.contains(&id(from))
@@ -398,14 +402,8 @@ impl World {
     }
 }
 
-fn lead(
-    group: &mut Group,
-    id: GroupId,
-    holder: &crate::lease::Holder,
-    clusters: usize,
-    clock: u64,
-) {
-    let (home, written) = (group.terms.home, group.written);
+fn lead(group: &mut Group, holder: &crate::lease::Holder, clusters: usize, clock: u64) {
+    let (id, home, written) = (GroupId(group.ids.start), group.terms.home, group.written);
     if let Some(next) = holder.next_guard(&group.guard, home) {
         // The replies of earlier entries are sent before a later entry is applied.
         group.pending.retain(|write| write.guard.automatic);

@@ -32,7 +32,7 @@ impl Activity {
     }
 
     fn note(&mut self, claim: &LeaseRequest, histories: &Histories, now_ms: u64) {
-        (self.claimed_ms, self.partitions) = (now_ms, claim.partitions);
+        self.claimed_ms = now_ms;
         if claim.leased {
             self.leased_ms = Some(now_ms);
         }
@@ -52,8 +52,12 @@ impl Activity {
                 unlinked: claim.unlinked.clone(),
                 group,
             };
+            // A claim without a current group may come from a node with an old map.
+            self.partitions = claim.partitions;
+            self.generation = claim.generation_of(seen.group.group);
             self.groups.insert(seen.group.group, seen);
         }
+        self.groups.retain(|id, _| self.generation.contains(id));
     }
 }
 
@@ -69,10 +73,14 @@ impl Voter {
         let mut grants = ByNamespace::new();
         for (namespace, claim) in claims {
             let histories = self.compare(namespace, from, claim);
+            let is_replaced = self.is_replaced(namespace, from, claim);
             let is_withheld = self.withholds_lease(namespace, from, now_ms);
             let Some((record, watch)) = self.parts(namespace) else { continue };
             let is_home = claim.terms.home.cluster == from;
-            record.learn(claim.terms.home, None);
+            // The epochs of a namespace that was dropped mean nothing in its successor.
+            if !is_replaced {
+                record.learn(claim.terms.home, None);
+            }
             watch.follow(record, now_ms);
             let activity = watch.clusters.entry(from).or_default();
             if is_home && !claim.leased {
@@ -82,6 +90,7 @@ impl Voter {
                 activity.note(claim, &histories, now_ms);
             }
             let is_barred = is_withheld
+                || is_replaced
                 || histories.values().any(|found| *found != Continuity::Kept)
                 || activity.is_rolled_back();
             let granted =
@@ -115,9 +124,19 @@ impl Voter {
         let Some(policy) = policy.filter(|it| it.guard.automatic) else { return Histories::new() };
         let compare = |led: &LedGroup| {
             let (of, progress) = ((namespace, policy.since), led.progress.as_ref()?);
-            Some((led.group, self.positions.advance(of, (from, led.group), progress)))
+            let generation = claim.generation_of(led.group);
+            Some((led.group, self.positions.advance(of, (from, led.group), &generation, progress)))
         };
         claim.led.iter().filter_map(compare).collect()
+    }
+
+    /// Whether a claim is about groups that their cluster has replaced, even if it names none.
+    fn is_replaced(&self, namespace: &str, from: ClusterId, claim: &LeaseRequest) -> bool {
+        let policy = self.records.get(namespace).map(|record| &record.policy);
+        let group = claim.generation.or(claim.led.first().map(|led| led.group));
+        policy.filter(|it| it.guard.automatic).zip(group).is_some_and(|(policy, group)| {
+            self.positions.is_replaced((namespace, policy.since), from, &claim.generation_of(group))
+        })
     }
 }
 
@@ -198,6 +217,14 @@ fn survey(record: &mut Record, from: ClusterId, activity: &mut Activity, now_ms:
         served.opened |= is_open;
         record.former.take_if(|_| served.opened);
         served.without.retain(|it| groups.iter().any(|seen| seen.terms.without.contains(it)));
+        // A group that no longer exists cannot clear its mark. Its successors do so together.
+        let cleared_in = |seen: &&Sighting| {
+            seen.group.mark.filter(|mark| !mark.alone).map(|mark| mark.order.incarnation)
+        };
+        if let Some(incarnation) = groups.iter().map(cleared_in).min().flatten() {
+            let ids = &activity.generation;
+            served.alone.retain(|id, order| ids.contains(id) || order.incarnation > incarnation);
+        }
     }
     // A new home may take long to open. One that has closed again was wiped or restored.
     let may_be_open = is_open || served.is_none_or(|served| !served.opened);

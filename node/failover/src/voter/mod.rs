@@ -31,6 +31,7 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// A longer refusal is cut off.
 const REFUSAL_CHARS_MAX: usize = 500;
@@ -78,7 +79,9 @@ struct Activity {
     unleased_ms: Option<u64>,
     /// When all its groups last served the current assignment.
     healthy_ms: u64,
+    /// The size and the ids of the generation that `groups` belong to.
     partitions: u32,
+    generation: Range<GroupId>,
     groups: BTreeMap<GroupId, Sighting>,
 }
 

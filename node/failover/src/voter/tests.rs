@@ -1,5 +1,7 @@
 //! One witness, and what the home `EAST` and the standby `WEST` tell it.
 
+mod generations;
+
 use super::*;
 use crate::messages::{AloneFlag, ByNamespace, LeaseRequest};
 use crate::policy::Guard;
@@ -63,6 +65,7 @@ fn request(from: ClusterId, mark: Option<(bool, u64)>) -> LeaseRequest {
         hears: true,
         leased: open,
         partitions: 1,
+        generation: None,
         led: vec![led],
         unlinked: Clusters::new(),
     }

@@ -249,6 +249,7 @@ pub fn changes() -> (Basis, Query, Page) {
         counting: [ClusterId(3)].into(),
         cold_starts: gaps.clone(),
         undone: gaps,
+        parents: vec![(origin, group)],
     };
     let query = Query { group, slots, since: Hlc(9), after: Some(5), upto: 300, bytes_left: 7 };
     (basis, query, Page { keys: vec![(SLOT, "k".into())], last: 300, read_bytes: 7 })

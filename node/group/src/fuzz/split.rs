@@ -1,13 +1,21 @@
 //! Fuzz targets for the requests and the row of splits.
 
 use crate::messages::backup::{
-    Answer, Call, CopyCheckpoint, CopyRun, Hold, Inheritance, Lineage, Position, Seal, SplitGate,
-    SplitRecord, SplitState, SplitStep, Step,
+    Answer, Call, CopyCheckpoint, CopyLoss, CopyRun, Hold, Inheritance, Lineage, Position, Seal,
+    SplitGate, SplitRecord, SplitState, SplitStep, Step,
 };
+use crate::sync::succession::Succession;
 use flotilla_base::fuzz::Target;
 use flotilla_model::entry::RowOp;
-use flotilla_topology::ids::{Epoch, GroupId};
+use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId, Origin};
 use flotilla_topology::stamp::Hlc;
+
+const SUCCESSION: Succession = Succession {
+    origin: Origin { cluster: ClusterId(2), incarnation: Incarnation(1) },
+    parent: GroupId(2),
+    frozen: Hlc(8),
+    start: LogId { term: 1, index: 4 },
+};
 
 pub(super) fn targets() -> Vec<Target> {
     let (group, parent, attempt, run) = (GroupId(3), GroupId(2), Epoch(5), 7);
@@ -21,6 +29,7 @@ pub(super) fn targets() -> Vec<Target> {
         SplitStep::Begin { parent, run },
         SplitStep::Load { run, batch: 4, ops, checkpoint: checkpoint.clone() },
         SplitStep::Seal { run, batches: 4, attempt, inheritance: "i".into(), start },
+        SplitStep::Drain { frozen: Hlc(8) },
     ];
     let mut calls = vec![Call::SplitRows { session: run, group, from: "k".into() }];
     calls.extend(steps.map(|step| Call::Step { group, step: Step::Split(step) }));
@@ -30,6 +39,7 @@ pub(super) fn targets() -> Vec<Target> {
         holds: vec![Hold { archive: Hold::SPLIT, ..Hold::default() }],
         builds: vec![(1, "k".into())],
         rows: vec![("k".into(), "v".into())],
+        ancestors: vec![GroupId(1)],
     };
     let record = SplitRecord {
         gate: SplitGate::Staged,
@@ -43,9 +53,20 @@ pub(super) fn targets() -> Vec<Target> {
         }),
         seal: Some(Seal { attempt, inheritance: inheritance.clone() }),
         lineage: Some(Lineage { parent, start }),
+        succession: Some(SUCCESSION),
+        ancestors: vec![GroupId(1), parent],
+        loss: CopyLoss::Rows,
+        had_cold_start: true,
+        is_refilling: false,
     };
     let gate = SplitGate::Frozen(attempt);
-    let state = SplitState { gate, at: start, inheritance: Some("i".into()), ..record.state() };
+    let state = SplitState {
+        gate,
+        at: start,
+        inheritance: Some("i".into()),
+        frozen: Some(Hlc(8)),
+        ..record.state()
+    };
     vec![
         Target::new("split-call", calls, Call::decode, Call::encode),
         Target::new("split-answer", vec![Answer::Split(state)], Answer::decode, Answer::encode),
@@ -56,5 +77,11 @@ pub(super) fn targets() -> Vec<Target> {
             Inheritance::encode,
         ),
         Target::new("split-record", vec![record], SplitRecord::decode, SplitRecord::encode),
+        Target::new(
+            "succession",
+            vec![SUCCESSION],
+            |it| Succession::decode(it),
+            Succession::encode,
+        ),
     ]
 }

@@ -269,6 +269,7 @@ impl Leader {
         if (Some(order.home) <= self.gate.home && discard.is_none())
             || self.policy.level < FormatLevel::TWO
             || self.run.is_stopped()
+            || self.split.is_closed()
             || !self.run.synced(&context, rows)?.is_on()
         {
             return Ok(());

@@ -563,7 +563,8 @@ impl Leader {
         Ok(at)
     }
 
-    /// Evaluates an internal write whose only answer is the outcome of its entry.
+    /// Evaluates an internal write whose only answer is the outcome of its entry. It gets a new
+    /// timestamp, unless a split has closed the group.
     fn entry(
         &mut self,
         clock: LeaderClock,
@@ -572,10 +573,14 @@ impl Leader {
     ) -> io::Result<()> {
         let proposer = &mut self.run;
         let job = proposer.begin_job(Box::new(EntryJob::new(answer)), clock.now);
-        let mut stamp = proposer.next_stamp(clock.wall_ms);
+        let has_stamp = !self.split.is_closed();
+        let mut stamp = match has_stamp {
+            true => proposer.next_stamp(clock.wall_ms),
+            false => self.context.stamp(proposer.clock_at(0)),
+        };
         let written = write(proposer, &mut stamp);
         if written.is_ok() {
-            proposer.add(job, 0, Some(stamp), true);
+            proposer.add(job, 0, has_stamp.then_some(stamp), true);
         }
         proposer.end_job(job);
         written

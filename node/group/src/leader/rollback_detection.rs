@@ -20,7 +20,7 @@ pub(super) enum Tracking {
     /// [`Leader::begin_history`] has not been called.
     #[default]
     Off,
-    /// The record starts when sync is enabled.
+    /// The record starts when sync is enabled, or continues when a split opens the group.
     Unsynced,
     /// The provisional id is in use until the peers have passed the last cold start.
     Unconfirmed,
@@ -42,8 +42,11 @@ impl Leader {
         clock: LeaderClock,
         written: Hlc,
     ) -> io::Result<()> {
-        // During a split the note stays, and makes PD drop the copy.
-        if self.split.record.is_copying() {
+        self.close_if_ordered(rows);
+        self.spoil_copy_if_lost(rows, clock)?;
+        // Where no peer is concerned, the note stays until the copy ends.
+        let has_links = !self.split.is_staged() && self.run.synced(&self.context, rows)?.is_on();
+        if self.split.record.is_copying() && !has_links {
             return Ok(());
         }
         let note = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
@@ -59,8 +62,8 @@ impl Leader {
         self.load_home(rows)
     }
 
-    /// Brings the history row up to date; the open entry must be empty. After a cold start,
-    /// `cold_after` is the group's clock in applied state.
+    /// Brings the history row up to date; the open entry must hold no command. After a cold
+    /// start, `cold_after` is the group's clock in applied state.
     pub fn begin_history(
         &mut self,
         rows: &dyn Rows,
@@ -68,6 +71,13 @@ impl Leader {
         cold_after: Option<Hlc>,
     ) -> io::Result<()> {
         self.rollback_detection = Tracking::Unsynced;
+        self.close_if_ordered(rows);
+        if self.split.is_closed() {
+            if cold_after.is_some() {
+                self.defer_cold_start(rows);
+            }
+            return Ok(());
+        }
         let synced = self.run.synced(&self.context, rows)?;
         if !synced.is_on() {
             return Ok(());

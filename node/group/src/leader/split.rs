@@ -6,16 +6,17 @@
 //! * A step that is refused has written nothing.
 
 mod child;
+mod loss;
+mod synced;
 #[cfg(test)]
 mod tests;
 
 use super::{Leader, LeaderClock, Work};
 use crate::messages::backup::{
-    Answer, Hold, InPlaceRun, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep, Step,
-    inherited_rows,
+    Answer, CopyLoss, Hold, InPlaceRun, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep,
+    Step, inherited_rows,
 };
 use crate::messages::transaction::Ask;
-use crate::sync::incomplete::LossNote;
 use bytes::Bytes;
 use flotilla_eval::copied;
 use flotilla_model::Parts;
@@ -27,6 +28,7 @@ use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
 
 const RETRY: Answer = Answer::Retry { leader: None };
 /// No large command begins for this long after others have kept a parent from freezing. The next
@@ -42,7 +44,6 @@ pub(crate) struct Splitting {
     pub(crate) order: SharedOrder,
     /// The row, including pending writes.
     pub(super) record: SplitRecord,
-    has_logged_unsealed: bool,
     freeze_refused: Option<Instant>,
 }
 
@@ -53,6 +54,14 @@ impl Splitting {
         !matches!(self.record.gate, SplitGate::Open)
     }
 
+    pub(super) fn is_staged(&self) -> bool {
+        self.record.gate == SplitGate::Staged
+    }
+
+    fn is_frozen(&self) -> bool {
+        matches!(self.record.gate, SplitGate::Frozen(_))
+    }
+
     /// Whether new large commands must wait.
     pub(super) fn awaits_freeze(&self, now: Instant) -> bool {
         self.record.followed.is_some()
@@ -61,10 +70,14 @@ impl Splitting {
 
     /// Whether the gate lets this work pass.
     pub(super) fn admits(&self, work: &Work) -> bool {
-        let Work::Ask { ask: Ask::Backup(step), .. } = work else { return !self.is_closed() };
-        match **step {
-            Step::Split(_) => true,
-            Step::Hold(_) | Step::Release { .. } => self.record.gate != SplitGate::Staged,
+        match work {
+            Work::Ask { ask: Ask::Backup(step), .. } => match **step {
+                Step::Split(_) => true,
+                Step::Hold(_) | Step::Release { .. } => !self.is_staged(),
+                _ => !self.is_closed(),
+            },
+            // A frozen parent's log is still shipped.
+            Work::LinkFloor { .. } | Work::Announce { .. } => !self.is_staged(),
             _ => !self.is_closed(),
         }
     }
@@ -82,7 +95,19 @@ fn is_copied(order: SplitOrder) -> bool {
     matches!(order.role, SplitRole::Copying | SplitRole::Pausing(_))
 }
 
+/// Whether PD has swapped, by the order of a child.
+pub(crate) fn shows_swap(order: SplitOrder) -> bool {
+    order.role == SplitRole::Serving || is_copied(order)
+}
+
 impl Leader {
+    /// Takes the role from a new map, for a leader without a replica. Its next step of a split or
+    /// of maintenance acts on it.
+    #[doc(hidden)]
+    pub fn set_split_order(&self, order: SplitOrder) {
+        *self.split.order.lock() = Some(order);
+    }
+
     fn change_split(&mut self, rows: &dyn Rows, change: impl FnOnce(&mut SplitRecord)) {
         let (record, row) = (&mut self.split.record, Bytes::from_static(&SplitRecord::ROW));
         change(record);
@@ -93,11 +118,15 @@ impl Leader {
         }
     }
 
-    /// Evaluates what the latest map asks of the group into the open entry.
-    pub(crate) fn follow_split(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+    /// The latest map's order, if the leader can act on it.
+    fn order_to_follow(&self) -> Option<SplitOrder> {
         let may_write = self.policy.level >= FormatLevel::FIVE && !self.run.is_stopped();
-        let Some(order) = self.split.order().filter(|_| may_write) else { return Ok(()) };
-        let was_copying = self.split.record.is_copying();
+        self.split.order().filter(|_| may_write)
+    }
+
+    /// Closes a group that must not serve. A new leader does so before it issues any timestamp.
+    pub(super) fn close_if_ordered(&mut self, rows: &dyn Rows) {
+        let Some(order) = self.order_to_follow() else { return };
         match (self.split.record.gate, order.role) {
             (SplitGate::Open, SplitRole::Staged) if self.split.record.lineage.is_none() => {
                 self.close_gate(rows, SplitGate::Staged);
@@ -105,14 +134,26 @@ impl Leader {
             // A forced recovery has lost the freeze.
             (SplitGate::Open, SplitRole::Retired) => {
                 self.close_gate(rows, SplitGate::Frozen(order.epoch));
+                self.change_split(rows, |record| record.loss = CopyLoss::Rows);
             }
-            (SplitGate::Frozen(attempt), _) if order.abandons(attempt) => {
+            _ => {}
+        }
+    }
+
+    /// Evaluates what the latest map asks of the group. A thaw or an opening has its own entry.
+    pub(crate) fn follow_split(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let Some(order) = self.order_to_follow() else { return Ok(()) };
+        self.close_if_ordered(rows);
+        self.spoil_copy_if_lost(rows, clock)?;
+        let was_copying = self.split.record.is_copying();
+        match self.split.record.gate {
+            SplitGate::Frozen(attempt) if order.abandons(attempt) => {
                 tracing::info!(group = %self.context.group, "serving again after a split's pause");
+                self.close();
                 self.change_split(rows, |record| record.gate = SplitGate::Open);
+                self.resume_history(rows, clock, self.run.clock_at(0))?;
             }
-            (SplitGate::Staged, role) if role == SplitRole::Serving || is_copied(order) => {
-                self.open_child(rows, clock)?;
-            }
+            SplitGate::Staged if shows_swap(order) => self.follow_swap(rows, clock)?,
             _ => {}
         }
         if !is_copied(order) && self.split.record.followed.is_some_and(|it| order.epoch > it) {
@@ -120,8 +161,7 @@ impl Leader {
             self.change_split(rows, |record| record.followed = None);
         }
         if was_copying && !self.split.record.is_copying() {
-            // Any replica may have a note, which has concerned only this split.
-            View::new(rows, &mut self.run.overlay).delete(LossNote::ROW);
+            self.forget_loss(rows)?;
         }
         Ok(())
     }
@@ -148,15 +188,15 @@ impl Leader {
         // The group has followed at least this map afterwards.
         let order = self.split.order();
         self.follow_split(rows, clock)?;
-        let loss = LossNote::read(&View::new(rows, &mut self.run.overlay), clock.applied)?;
+        let is_spoiled = self.split.record.is_spoiled() && !self.split.record.is_refilling;
         match (step, order) {
-            (SplitStep::Inspect, _) => Ok(self.split.answer()),
+            (SplitStep::Inspect | SplitStep::Drain { .. }, _) => Ok(self.split.answer()),
             (_, None) => Ok(RETRY),
-            // No swap may come before the heartbeat that reports the loss.
-            (SplitStep::Freeze { .. } | SplitStep::Seal { .. }, _) if loss.is_some() => Ok(RETRY),
-            _ if self.run.synced(&self.context, rows)?.is_on() => {
-                Ok(Answer::Refused("it is synced".to_owned()))
+            (SplitStep::Freeze { attempt }, Some(SplitOrder { role: SplitRole::Retired, .. })) => {
+                self.offer_refill(rows, clock, *attempt)
             }
+            // No swap may come before the heartbeat that reports the loss.
+            (SplitStep::Freeze { .. } | SplitStep::Seal { .. }, _) if is_spoiled => Ok(RETRY),
             (SplitStep::Follow { since }, Some(order)) => self.hold_for_copy(rows, order, *since),
             (SplitStep::Freeze { attempt }, Some(order)) => {
                 self.freeze(rows, clock, order, *attempt)
@@ -203,6 +243,10 @@ impl Leader {
                     let reason = "a restore into it has not finished: split it afterwards";
                     return Ok(Answer::Refused(reason.to_owned()));
                 }
+                let is_synced = self.run.synced(&self.context, rows)?.is_on();
+                if is_synced && !self.are_links_settled(rows, clock)? {
+                    return Ok(RETRY);
+                }
                 // The client of a large command gets its reply only from this group.
                 if self.large.has_plans()
                     || self.resends.owes_large_reply(clock.now)
@@ -212,12 +256,23 @@ impl Leader {
                     return Ok(RETRY);
                 }
                 self.split.freeze_refused = None;
-                self.run.next_stamp(clock.wall_ms);
+                if is_synced {
+                    self.review_pins(rows, clock)?;
+                    self.announce(rows, clock, oneshot::channel().0)?;
+                } else {
+                    self.run.next_stamp(clock.wall_ms);
+                }
             }
         }
         self.close_gate(rows, SplitGate::Frozen(attempt));
-        let inheritance = Some(self.inheritance(rows, clock)?.encode());
-        Ok(Answer::Split(SplitState { inheritance, ..self.split.record.state() }))
+        self.frozen_state(rows, clock)
+    }
+
+    fn frozen_state(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<Answer> {
+        let inherited = self.inheritance(rows, clock)?;
+        let frozen = self.run.synced(&self.context, rows)?.is_on().then_some(inherited.clock);
+        let inheritance = Some(inherited.encode());
+        Ok(Answer::Split(SplitState { inheritance, frozen, ..self.split.record.state() }))
     }
 
     fn inheritance(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<Inheritance> {
@@ -226,6 +281,7 @@ impl Leader {
         let (parent, clock) = (self.context.group, self.run.clock_at(0));
         let view = View::new(rows, &mut self.run.overlay);
         let (holds, rows) = (Hold::of_followers(&view)?, inherited_rows(&view)?);
-        Ok(Inheritance { parent, clock, holds, builds, rows })
+        let ancestors = self.split.record.ancestors.clone();
+        Ok(Inheritance { parent, clock, holds, builds, rows, ancestors })
     }
 }

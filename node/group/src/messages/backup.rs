@@ -12,9 +12,10 @@ mod step;
 pub use deletion::DeletionNote;
 pub use in_place::{COUNTED_KEYS_MAX, InPlaceRun, InPlaceStep};
 pub(crate) use in_place::{decode_staged, encode_staged};
-pub(crate) use split::record::{CopyRun, Inheritance, Seal, SplitRecord};
-pub(crate) use split::rows::inherited_rows;
+pub(crate) use split::record::{CopyLoss, CopyRun, Inheritance, Seal, SplitRecord};
 pub use split::rows::{Destination, split_destination, split_destination_under, split_rows};
+pub(crate) use split::rows::{copied_ranges, inherited_rows};
+pub use split::succession::Succession;
 pub use split::{CopyCheckpoint, Lineage, SplitGate, SplitState, SplitStep};
 pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
 pub use step::{Definitions, Step};
@@ -63,6 +64,9 @@ impl Position {
         Ok(Position { log_id, guard, time_ms: input.varint()? })
     }
 }
+
+/// The sessions from this one on belong to splits. Only they get snapshots of a retired parent.
+pub const SPLIT_SESSION_MIN: u64 = u64::MAX << 32;
 
 /// A request to a node.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! What a replica's applied state says about archives, restores and splits.
 
-use crate::messages::backup::{Hold, InPlaceRun, Progress, SplitGate, SplitRecord};
+use crate::messages::backup::{CopyLoss, Hold, InPlaceRun, Progress, SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::Rows;
@@ -20,6 +20,7 @@ pub struct BackupFlags {
     pub(super) split_gate: SplitGate,
     /// The group is a sealed or opened child of a split.
     pub(super) has_lineage: bool,
+    pub(super) copy_loss: CopyLoss,
 }
 
 impl BackupFlags {
@@ -63,6 +64,7 @@ impl BackupFlags {
             let record = value.map(SplitRecord::decode).transpose().map_err(io::Error::other)?;
             let record = record.unwrap_or_default();
             (self.split_gate, self.has_lineage) = (record.gate, record.lineage.is_some());
+            self.copy_loss = record.loss;
         }
         Ok(())
     }

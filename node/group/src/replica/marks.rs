@@ -16,12 +16,15 @@ use flotilla_model::view::{Overlay, View};
 use flotilla_topology::api::GroupSafeTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// A poll pauses for this fraction of its age after each check, so that thousands of polls do not
 /// each read a row for every entry of a busy group.
 const PAUSE_DIVISOR: u32 = 16;
+/// How long a poll of a group that a split has closed lasts. The next may go to another group.
+const SPLIT_PAUSE: Duration = Duration::from_millis(20);
 
 impl Group {
     fn with_view<T>(&self, read: impl FnOnce(&View<'_>) -> io::Result<T>) -> io::Result<T> {
@@ -30,7 +33,7 @@ impl Group {
 
     /// A mark that covers every write acknowledged so far, if this replica leads.
     pub async fn mark(&self) -> io::Result<Answer<WriteMark>> {
-        if self.barrier().await.is_err() || !self.synced().is_on() {
+        if self.barrier().await.is_err() || self.is_staged() || !self.synced().is_on() {
             return Ok(self.not_leader());
         }
         let written = self.applied().own.hlc;
@@ -73,11 +76,25 @@ impl Group {
     pub async fn arrival(&self, request: &ArrivalRequest) -> io::Result<Arrival> {
         let (began, mut applied) = (Instant::now(), self.applied.clone());
         let is_own = request.origin.cluster == self.context.origin.cluster;
+        // A staged child lacks its inheritance, and a frozen parent does not know its children.
+        let may_be_of_child = is_own && request.mark.group > self.context.group;
+        if self.is_staged() || (may_be_of_child && self.is_closed_by_split()) {
+            if request.wait {
+                sleep(SPLIT_PAUSE).await;
+            }
+            return Ok(Arrival::Pending);
+        }
         // Before the cursor is read, so that nothing can arrive in between.
         let is_cut_off = !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
+        let mut is_first = true;
         loop {
             let own = applied.borrow_and_update().own.hlc;
-            match self.with_view(|view| receipts::arrival(view, &self.context, own, request))? {
+            let arrival = self.with_view(|view| match is_first {
+                true => receipts::arrival(view, &self.context, own, request),
+                false => receipts::quick_arrival(view, &self.context, own, request),
+            });
+            is_first = false;
+            match arrival? {
                 Arrival::Pending if is_cut_off => return Ok(Arrival::Lost),
                 Arrival::Pending => {}
                 Arrival::Arrived if !is_own => {

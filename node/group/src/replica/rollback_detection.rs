@@ -56,6 +56,9 @@ impl Group {
     }
 
     fn applied_history(&self, peer: Option<ClusterId>) -> io::Result<Answer<History>> {
+        if self.is_staged() {
+            return Ok(self.not_leader());
+        }
         // Before the rows, so that they hold every gap below this timestamp.
         let state = self.applied();
         let (rows, mut overlay) = (self.rows(), Overlay::new());

@@ -2,8 +2,10 @@
 
 use super::{AppliedState, Group};
 use crate::leader::Work;
-use crate::messages::backup::{Lineage, SplitGate, SplitRecord, SplitStep, Step};
+use crate::leader::split::shows_swap;
+use crate::messages::backup::{CopyLoss, Lineage, SplitGate, SplitRecord, SplitStep, Step};
 use crate::messages::transaction::Ask;
+use crate::sync::succession::Succession;
 use flotilla_topology::api::{SplitOrder, SplitRole};
 use std::io;
 use std::sync::atomic::Ordering;
@@ -54,5 +56,36 @@ impl Group {
     /// Where the data of a sealed or opened child came from.
     pub fn lineage(&self) -> io::Result<Option<Lineage>> {
         Ok(SplitRecord::read(&self.rows())?.lineage)
+    }
+
+    /// How the log of an opened child continues that of its synced parent.
+    pub fn succession(&self) -> io::Result<Option<Succession>> {
+        Succession::read(&self.rows())
+    }
+
+    /// Whether this child is not sealed although the node's map shows the swap.
+    pub fn needs_refill(&self) -> bool {
+        let flags = self.applied().backup;
+        flags.split_gate == SplitGate::Staged
+            && !flags.has_lineage
+            && self.split_order.lock().is_some_and(shows_swap)
+    }
+
+    /// Whether this is a retired parent that still has the rows of its freeze.
+    pub fn can_refill(&self) -> bool {
+        let flags = self.applied().backup;
+        matches!(flags.split_gate, SplitGate::Frozen(_))
+            && flags.copy_loss < CopyLoss::Rows
+            && self.split_order.lock().is_some_and(|order| order.role == SplitRole::Retired)
+    }
+
+    /// Whether the group has lost rows since the copy began, even if peers have refilled it.
+    pub fn has_spoiled_copy(&self) -> bool {
+        self.applied().backup.copy_loss != CopyLoss::None
+    }
+
+    /// Whether the replica belongs to a child that has not opened.
+    pub fn is_staged(&self) -> bool {
+        self.split_gate() == SplitGate::Staged
     }
 }

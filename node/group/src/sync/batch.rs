@@ -8,9 +8,10 @@
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{self, AckedPosition, Answer, RemoteAnswer, RemoteBatch, Vector};
 use crate::proposer::Proposer;
-use crate::sync::cursor::Cursor;
+use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import;
 use crate::sync::home::{self, Moment, Statement};
+use crate::sync::succession::{self, Predecessor, Succession};
 use crate::sync::{conflict_log, incomplete, live_set, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
@@ -60,25 +61,16 @@ pub(crate) fn evaluate_batch(
         proposer.is_stopped() || proposer.overlay.entry_is_empty(),
         "remote writes never share an entry with local ones"
     );
-    let source = (batch.origin, batch.source_group);
     if let Some(reason) = source_refusal(context, proposer, rows, batch)? {
         return Ok(Merge::Answer(Answer::Refused { reason }));
     }
     let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
     let view = View::new(rows, &mut proposer.overlay);
-    let key = keys::cursor(batch.origin, batch.source_group);
-    let stored = view.get(&key)?.map(|value| Cursor::decode(&value)).transpose();
-    let cursor = stored.map_err(io::Error::other)?;
-    if let Some(reason) =
-        home::refuses_log(&view, moment, (source, batch.source_slots), cursor.is_some())?
-    {
-        return Ok(Merge::Answer(Answer::Refused { reason }));
-    }
-    if incomplete::needs_full_sync(&view, context, batch)? {
-        let reason = flotilla_topology::refusal::needs_full_sync();
-        return Ok(Merge::Answer(Answer::Refused { reason }));
-    }
-    let position = cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);
+    let start = match starting_point(&view, context, moment, batch)? {
+        Ok(start) => start,
+        Err(reason) => return Ok(Merge::Answer(Answer::Refused { reason })),
+    };
+    let position = start.cursor.as_ref().map_or(LogId::default(), |cursor| cursor.position);
     if let Some(result) = out_of_sequence(batch, position) {
         return Ok(Merge::Answer(Answer::Done(result)));
     }
@@ -105,8 +97,41 @@ pub(crate) fn evaluate_batch(
         }
         joined => joined?,
     }
-    let cursor = finish_entry(context, proposer, rows, wall_ms, batch, cursor, contents)?;
+    let cursor = finish_entry(context, proposer, rows, wall_ms, batch, start, contents)?;
     Ok(Merge::Entry { cursor, first: lowest, last: highest.max(batch.closed) })
+}
+
+/// What the group has of a source before a batch.
+struct StartingPoint {
+    cursor: Option<Cursor>,
+    /// The source's parent, if the cursor is taken over from it.
+    parent: Option<SourceGroup>,
+}
+
+/// The inner error is the reason why the batch cannot continue what the group has.
+fn starting_point(
+    view: &View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    batch: &RemoteBatch,
+) -> io::Result<Result<StartingPoint, String>> {
+    let source = (batch.origin, batch.source_group);
+    let stored = cursor::read_one(view, source)?;
+    let predecessor = succession::predecessor(view, batch, stored.as_ref())?;
+    let lacks_parent = matches!(predecessor, Predecessor::Missing);
+    let (cursor, parent) = match predecessor {
+        Predecessor::Parent(parent, cursor) => (Some(cursor), Some(parent)),
+        Predecessor::OwnLog | Predecessor::Missing => (stored, None),
+    };
+    if let Some(reason) =
+        home::refuses_log(view, moment, (source, batch.source_slots), cursor.is_some())?
+    {
+        return Ok(Err(reason));
+    }
+    if lacks_parent || incomplete::needs_full_sync(view, context, batch)? {
+        return Ok(Err(flotilla_topology::refusal::needs_full_sync()));
+    }
+    Ok(Ok(StartingPoint { cursor, parent }))
 }
 
 /// The result for a batch that leaves a gap after the cursor, or has nothing beyond it.
@@ -137,7 +162,10 @@ fn decode_after(
     level: FormatLevel,
 ) -> Result<Contents, String> {
     let again = flaws::has(Flaw::JoinedAgain);
-    let fresh = batch.effects.iter().filter(|effect| effect.index > cursor.index || again);
+    // `starting_point` has checked a leading succession. Any other is refused as an unknown effect.
+    let checked = batch.effects.first().is_some_and(|effect| Succession::is_one(&effect.body));
+    let unchecked = batch.effects.iter().skip(usize::from(checked));
+    let fresh = unchecked.filter(|effect| effect.index > cursor.index || again);
     let bodies = fresh.map(|effect| &effect.body);
     let rows_only =
         bodies.clone().filter(|body| !ShippedMessage::is_one(body) && !Statement::is_one(body));
@@ -160,7 +188,7 @@ fn finish_entry(
     rows: &dyn Rows,
     wall_ms: u64,
     batch: &RemoteBatch,
-    cursor: Option<Cursor>,
+    StartingPoint { cursor, parent }: StartingPoint,
     contents: Contents,
 ) -> io::Result<LogId> {
     let source = (batch.origin, batch.source_group);
@@ -172,7 +200,8 @@ fn finish_entry(
     };
     let next = advanced(cursor.clone(), to);
     assert!(next.position.index >= batch.to.index, "a cursor advances past each merged batch");
-    let (first, moment) = (cursor.is_none(), Moment::new(proposer, proposer.clock_at(wall_ms)));
+    let first = cursor.is_none() || parent.is_some();
+    let moment = Moment::new(proposer, proposer.clock_at(wall_ms));
     if first {
         proposer.current_sources.clear();
     }
@@ -184,6 +213,9 @@ fn finish_entry(
     contents.messages.into_iter().for_each(|message| view.publish(message));
     view.put(keys::cursor(batch.origin, batch.source_group), next.encode(), Parts::NONE);
     import::overtaken(&mut view, batch.origin, batch.source_group, next.position)?;
+    if let Some(parent) = parent {
+        home::inherit_statement(&mut view, parent, source)?;
+    }
     if let Some(statement) = &contents.statement {
         home::stated(&mut view, context, moment, source, statement)?;
     }

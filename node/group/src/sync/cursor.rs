@@ -10,8 +10,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{RowIter, Rows, View};
-use flotilla_topology::ids::{ClusterId, GroupId, LogId, Origin};
-use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
@@ -91,6 +91,33 @@ pub fn read_view(view: &View<'_>) -> io::Result<Cursors> {
     collect(view.scan(keys::of_kind(keys::CURSOR), false))
 }
 
+/// Reads the cursor of one source group.
+pub(crate) fn read_one(view: &View<'_>, source: SourceGroup) -> io::Result<Option<Cursor>> {
+    let row = view.get(&keys::cursor(source.0, source.1))?;
+    row.map(|value| Cursor::decode(&value)).transpose().map_err(io::Error::other)
+}
+
+/// The cursors of the later groups of a source's incarnation that have taken over some of `slots`.
+pub(crate) fn successors(
+    view: &View<'_>,
+    (origin, group): SourceGroup,
+    slots: SlotRange,
+) -> io::Result<Cursors> {
+    let next = GroupId(group.0.saturating_add(1));
+    let rows = keys::cursor(origin, next)..keys::cursor(origin, GroupId(u32::MAX));
+    let mut later = collect(view.scan(rows, false))?;
+    later.retain(|_, cursor| cursor.slots.intersects(&slots));
+    Ok(later)
+}
+
+/// Whether there is a cursor of a later incarnation of this cluster.
+pub(crate) fn has_later_incarnation(view: &View<'_>, origin: Origin) -> io::Result<bool> {
+    let Some(next) = origin.incarnation.0.checked_add(1) else { return Ok(false) };
+    let [next, last] = [next, u32::MAX].map(|it| Origin { incarnation: Incarnation(it), ..origin });
+    let rows = keys::cursor(next, GroupId(0))..keys::cursor(last, GroupId(u32::MAX));
+    Ok(view.scan(rows, false).next().transpose()?.is_some())
+}
+
 fn collect(rows: RowIter<'_>) -> io::Result<Cursors> {
     let mut cursors = Cursors::new();
     for row in rows {
@@ -133,33 +160,33 @@ pub fn version_vector(cursors: &Cursors, slots: SlotRange) -> Vector {
 /// cursor.
 ///
 /// The groups of a namespace do not overlap, and group ids only increase. So if two groups overlap,
-/// the one with the lower id belongs to a namespace that was dropped and created again. Its cursor
-/// is ignored: it can no longer advance (see `live_set::refusal`), and would hold back the
-/// cluster's watermark forever.
+/// the one with the lower id was split, or its namespace was dropped and created again. Its cursor
+/// can no longer advance (see `live_set::refusal`), and counts only while one of its slots has no
+/// later cursor.
 pub fn sources_of(cursors: &Cursors, origin: Origin, slots: SlotRange) -> Option<Vec<&Cursor>> {
     let of_origin = cursors.range((origin, GroupId(0))..=(origin, GroupId(u32::MAX)));
-    let mut present: BTreeMap<Slot, &Cursor> = BTreeMap::new();
-    for (_, cursor) in of_origin.rev().filter(|(_, cursor)| cursor.slots.intersects(&slots)) {
-        let before = present.range(..=cursor.slots.last).next_back();
-        if before.is_none_or(|(_, later)| !later.slots.intersects(&cursor.slots)) {
-            present.insert(cursor.slots.first, cursor);
+    let (mut left, mut sources) = (vec![slots], Vec::new());
+    for (_, cursor) in of_origin.rev() {
+        if take_slots(&mut left, cursor.slots) {
+            sources.push(cursor);
         }
     }
-    let sources: Vec<&Cursor> = present.into_values().collect();
-    let mut next = slots.first.0;
-    for source in &sources {
-        if source.slots.first.0 > next {
-            return None;
-        }
-        next = next.max(source.slots.last.0 + 1);
+    sources.sort_by_key(|cursor| cursor.slots.first);
+    left.is_empty().then_some(sources)
+}
+
+/// Removes `taken` from the ranges in `left`, and returns whether they had any of it.
+pub(crate) fn take_slots(left: &mut Vec<SlotRange>, taken: SlotRange) -> bool {
+    let overlaps = left.iter().any(|slots| slots.intersects(&taken));
+    if overlaps {
+        *left = left.iter().flat_map(|slots| slots.without(&taken)).collect();
     }
-    (next > slots.last.0).then_some(sources)
+    overlaps
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::Incarnation;
     use flotilla_topology::stamp::Hlc;
 
     fn origin(cluster: u8) -> Origin {
@@ -229,7 +256,7 @@ mod tests {
         cursors.insert((origin(2), GroupId(8)), cursor(1, 2, 60));
         assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(50))]);
         cursors.insert((origin(2), GroupId(9)), cursor(1, 4, 70));
-        assert_eq!(closed(&cursors), vec![], "a quarter of the newest namespace has no cursor");
+        assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(50))], "7 stands in for a quarter");
         cursors.insert((origin(2), GroupId(10)), cursor(0, 4, 80));
         assert_eq!(closed(&cursors), vec![(ClusterId(2), stamp(60))], "partitioned differently");
     }

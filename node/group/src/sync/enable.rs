@@ -16,6 +16,7 @@
 use crate::context::{GroupContext, eval_context};
 use crate::messages::sync::{AckedPosition, Seed};
 use crate::proposer::Proposer;
+use crate::sync::succession::Succession;
 use flotilla_eval::Txn;
 use flotilla_model::synced::{encode, read};
 use flotilla_model::view::{Overlay, Rows, View};
@@ -100,6 +101,18 @@ pub fn seed(mut floors: Vec<AckedPosition>, purged: LogId, synced: Synced) -> Se
         start.index = start.index.max(1);
     }
     Seed { floors, start }
+}
+
+/// As [`seed`], for a group that may be the child of a split: the log of its copy is never shipped.
+pub fn seed_of(
+    rows: &dyn Rows,
+    mut floors: Vec<AckedPosition>,
+    purged: LogId,
+    synced: Synced,
+) -> io::Result<Seed> {
+    let copied = Succession::read(rows)?.map(|it| it.start).unwrap_or_default();
+    floors.retain(|floor| floor.position.index >= copied.index);
+    Ok(seed(floors, if copied.index > purged.index { copied } else { purged }, synced))
 }
 
 #[cfg(test)]

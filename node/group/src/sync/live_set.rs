@@ -4,15 +4,14 @@
 //! The set is versioned, committed state of every group. The leader writes it when PD's map has a
 //! newer version. Without it nothing is garbage-collected.
 
-use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
+use crate::sync::cursor::{self, Cursors, SourceGroup};
 use crate::sync::reconcile;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Rows, View};
-use flotilla_model::{Stability, VersionVector};
-use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
+use flotilla_model::{Stability, VersionVector, keys};
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,38 +212,28 @@ pub(crate) fn superseded(
     (origin, group): SourceGroup,
     slots: SlotRange,
 ) -> io::Result<Option<String>> {
-    let last = Origin { incarnation: Incarnation(u32::MAX), ..origin };
-    let next = GroupId(group.0.saturating_add(1));
-    let later = keys::cursor(origin, next)..keys::cursor(last, GroupId(u32::MAX));
-    for row in view.scan(later, false) {
-        let (key, value) = row?;
-        let RowKey::Cursor { origin: by, group: later } =
-            keys::decode(&key).map_err(io::Error::other)?
-        else {
-            continue;
-        };
-        if by != origin {
-            let line =
-                format!("{origin} is an earlier incarnation of a cluster that is known here");
-            return Ok(Some(line));
-        }
-        // The old group's last writes may have been deleted and garbage-collected here: see
-        // `cursor::sources_of`.
-        if Cursor::decode(&value).map_err(io::Error::other)?.slots.intersects(&slots) {
-            let line = format!(
-                "source group {group} was dropped with its namespace: group {later} owns its \
-                 slots now"
-            );
-            return Ok(Some(line));
-        }
+    // The old group's last writes may have been deleted and garbage-collected here: see
+    // `cursor::sources_of`.
+    if let Some((_, later)) = cursor::successors(view, (origin, group), slots)?.into_keys().next() {
+        return Ok(Some(format!(
+            "source group {group} was dropped with its namespace, or split: group {later} owns its \
+             slots now"
+        )));
     }
-    Ok(None)
+    Ok(cursor::has_later_incarnation(view, origin)?
+        .then(|| format!("{origin} is an earlier incarnation of a cluster that is known here")))
+}
+
+/// Whether nothing more is accepted from any group of this incarnation.
+pub(crate) fn has_ended(view: &View<'_>, origin: Origin) -> io::Result<bool> {
+    Ok(fenced(view, origin)?.is_some() || cursor::has_later_incarnation(view, origin)?)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::LogId;
+    use crate::sync::cursor::Cursor;
+    use flotilla_topology::ids::{GroupId, LogId};
     use flotilla_topology::stamp::Hlc;
 
     fn stamp(hlc: u64, cluster: u8) -> Stamp {

@@ -17,3 +17,4 @@ pub mod live_set;
 pub(crate) mod receipts;
 pub(crate) mod reconcile;
 pub mod rollback_detection;
+pub mod succession;

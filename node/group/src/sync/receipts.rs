@@ -13,20 +13,25 @@
 //!
 //! The snapshots that survivors exchange after a fence name the history of each watermark, so a
 //! token also holds for a write that came that way.
+//!
+//! The children of a split keep their parent's history id, and so vouch for its marks. The groups
+//! of a namespace that was created again have other ids.
 
 use crate::context::GroupContext;
+use crate::messages::backup::SplitGate;
 use crate::messages::marks::{Arrival, ArrivalRequest};
 use crate::messages::sync::VECTOR_MAX;
 use crate::messages::token::WriteMark;
-use crate::sync::cursor::{self, Cursor, SourceGroup};
+use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::rollback_detection::GAPS_MAX;
 use crate::sync::rollback_detection::record::Record;
-use crate::sync::{home, incarnation, live_set};
+use crate::sync::{home, incarnation, live_set, succession};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
 use flotilla_topology::ids::{ClusterId, Origin};
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -96,6 +101,22 @@ impl Receipts {
         let row = view.get(&keys::single(keys::RECEIPTS))?;
         let known = row.map(|value| Receipts::decode(&value)).transpose();
         Ok(known.map_err(io::Error::other)?.unwrap_or_default())
+    }
+
+    /// Whether a source had sent the writes of a mark when the mark's history ended.
+    fn covers(&self, source: SourceGroup, mark: WriteMark) -> bool {
+        self.ended.iter().any(|ended| {
+            (ended.source, ended.history) == (source, mark.history)
+                && ended.watermark >= mark.written
+        })
+    }
+
+    /// Whether a later group of a mark's slots has continued its history, and delivered its writes.
+    fn continues(&self, source: SourceGroup, cursor: &Cursor, mark: WriteMark) -> bool {
+        let is_current =
+            history_at(cursor, source.0) == mark.history && cursor.closed.hlc >= mark.written;
+        ![Hlc::ZERO, UNKNOWN_HISTORY].contains(&mark.history)
+            && (is_current || self.covers(source, mark))
     }
 
     fn write(&self, view: &mut View<'_>) {
@@ -225,10 +246,33 @@ pub(crate) fn arrival(
     own: Hlc,
     request: &ArrivalRequest,
 ) -> io::Result<Arrival> {
+    let (known, cluster) = (quick_arrival(view, context, own, request)?, request.origin.cluster);
+    let awaits_peer = known == Arrival::Pending && cluster != context.origin.cluster;
+    match awaits_peer && !incarnation::needs_full_sync(view, cluster)? {
+        true => successors_arrival(view, context.slots, request),
+        false => Ok(known),
+    }
+}
+
+/// As [`arrival`], but pending where only the successors of a peer's group can tell. Finding those
+/// scans the cursor rows, which flushes the write-behind buffer.
+pub(crate) fn quick_arrival(
+    view: &View<'_>,
+    context: &GroupContext,
+    own: Hlc,
+    request: &ArrivalRequest,
+) -> io::Result<Arrival> {
     let ArrivalRequest { origin, mark, any_history, .. } = *request;
     if origin.cluster == context.origin.cluster {
+        // First, because a child gets all its other rows when it opens.
+        let split = succession::own_record(view)?;
+        let is_ours = mark.group == context.group || split.ancestors.contains(&mark.group);
+        // The mark may be from the other side of a swap.
+        if split.gate == SplitGate::Staged || (split.gate != SplitGate::Open && !is_ours) {
+            return Ok(Arrival::Pending);
+        }
         let is_kept = origin < context.origin && home::rewind::has_kept(view, mark.written)?;
-        return match mark.group == context.group && (origin == context.origin || is_kept) {
+        return match is_ours && (origin == context.origin || is_kept) {
             true => own_arrival(view, own, mark),
             false => Ok(Arrival::Lost),
         };
@@ -239,16 +283,17 @@ pub(crate) fn arrival(
     if incarnation::needs_full_sync(view, origin.cluster)? {
         return Ok(Arrival::Pending);
     }
-    let row = view.get(&keys::cursor(origin, mark.group))?;
-    let cursor = row.map(|value| Cursor::decode(&value)).transpose().map_err(io::Error::other)?;
-    let Some(cursor) = cursor else { return Ok(Arrival::Pending) };
+    direct_arrival(view, request)
+}
+
+/// What the cursor of a mark's own group says.
+fn direct_arrival(view: &View<'_>, request: &ArrivalRequest) -> io::Result<Arrival> {
+    let ArrivalRequest { origin, mark, any_history, .. } = *request;
+    let source = (origin, mark.group);
+    let Some(cursor) = cursor::read_one(view, source)? else { return Ok(Arrival::Pending) };
     let history = if any_history { mark.history } else { history_at(&cursor, origin) };
     Ok(if history > mark.history {
-        let covers = |ended: &EndedHistory| {
-            (ended.source, ended.history) == ((origin, mark.group), mark.history)
-                && ended.watermark >= mark.written
-        };
-        match Receipts::read(view)?.ended.iter().any(covers) {
+        match Receipts::read(view)?.covers(source, mark) {
             true => Arrival::Arrived,
             false => Arrival::Lost,
         }
@@ -259,11 +304,67 @@ pub(crate) fn arrival(
     })
 }
 
-/// Whether the group accepts nothing more from the source of a mark: it was fenced, has rejoined,
-/// or has created the namespace again.
+/// What the cursors of the groups that have taken over a mark's slots say.
+fn successors_arrival(
+    view: &View<'_>,
+    own: SlotRange,
+    request: &ArrivalRequest,
+) -> io::Result<Arrival> {
+    let ArrivalRequest { origin, mark, any_history, .. } = *request;
+    let slots = mark.slots.common(&own).unwrap_or(mark.slots);
+    let successors = cursor::successors(view, (origin, mark.group), slots)?;
+    if successors.is_empty() {
+        return Ok(Arrival::Pending);
+    }
+    let (receipts, mut left) = (Receipts::read(view)?, vec![slots]);
+    for (source, later) in &successors {
+        let has_passed = any_history && later.closed.hlc >= mark.written;
+        if has_passed || receipts.continues(*source, later, mark) {
+            cursor::take_slots(&mut left, later.slots);
+        }
+    }
+    let is_replaced = |slots: &SlotRange| successors.values().any(|it| it.slots.intersects(slots));
+    Ok(if left.is_empty() {
+        Arrival::Arrived
+    } else if left.iter().any(is_replaced) {
+        // The mark's own cursor is final now, but may have moved since it was read.
+        match direct_arrival(view, request)? {
+            Arrival::Pending => Arrival::Lost,
+            settled => settled,
+        }
+    } else {
+        Arrival::Pending
+    })
+}
+
+/// The source groups that were split, and whose writes to `own` slots are covered by the cursors
+/// of their descendants.
+pub(crate) fn parents(
+    view: &View<'_>,
+    own: SlotRange,
+    cursors: &Cursors,
+) -> io::Result<Vec<SourceGroup>> {
+    let (receipts, mut parents) = (Receipts::read(view)?, Vec::new());
+    for (&(origin, group), cursor) in cursors {
+        let (history, written) = (history_at(cursor, origin), cursor.closed.hlc);
+        let mark = WriteMark { group, slots: cursor.slots, history, written };
+        let later = cursors.range((origin, group)..).skip(1).take_while(|(it, _)| it.0 == origin);
+        let mut left = vec![mark.slots.common(&own).unwrap_or(mark.slots)];
+        for (source, it) in later {
+            if it.slots.intersects(&mark.slots) && receipts.continues(*source, it, mark) {
+                cursor::take_slots(&mut left, it.slots);
+            }
+        }
+        if left.is_empty() {
+            parents.push((origin, group));
+        }
+    }
+    Ok(parents)
+}
+
+/// Whether the group accepts nothing more from the cluster of a mark, after a fence or a rejoin.
 pub(crate) fn is_cut_off(view: &View<'_>, request: &ArrivalRequest) -> io::Result<bool> {
-    let source = (request.origin, request.mark.group);
-    Ok(live_set::refusal(view, source, request.mark.slots)?.is_some())
+    live_set::has_ended(view, request.origin)
 }
 
 /// Whether the group still has the writes of a mark that it has issued itself.

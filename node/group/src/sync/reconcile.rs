@@ -6,7 +6,7 @@
 //! garbage-collected, and on rejoin the ones deleted in the meantime would look new. Until a group
 //! has merged every survivor's snapshot, it treats the fenced cluster as live.
 
-use crate::sync::cursor::{Cursor, SourceGroup};
+use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::{OpenFullSync, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{put_ranges, take_ranges};
 use crate::sync::live_set::LiveSet;
@@ -224,24 +224,24 @@ fn take(
     watermarks.0.insert((cut.origin, cut.group), (reported, heard.closed));
     view.put(row, watermarks.encode(), Parts::NONE);
 
-    let row = keys::cursor(heard.origin, heard.group);
-    let known = view.get(&row)?.map(|value| Cursor::decode(&value)).transpose();
-    let known = known.map_err(io::Error::other)?;
-    let known = known.unwrap_or_else(|| Cursor {
+    let (source, cluster) = ((heard.origin, heard.group), heard.origin.cluster);
+    let history = cut.histories.iter().find(|(of, _)| *of == source).map(|(_, id)| *id);
+    // A group that is new here, such as a child, is in the history of its only report.
+    let first_history = history.filter(|_| watermarks.0.len() == 1);
+    let known = cursor::read_one(view, source)?.unwrap_or_else(|| Cursor {
         position: LogId::default(),
         closed: Stamp::ZERO,
         slots: heard.slots,
-        vector: Vec::new(),
+        vector: Vec::from_iter(first_history.map(|hlc| (cluster, Stamp { hlc, cluster }))),
     });
-    let (source, mut cursor) = ((heard.origin, heard.group), known.clone());
+    let mut cursor = known.clone();
     if heard.closed > known.closed {
-        let history = cut.histories.iter().find(|(of, _)| *of == source).map(|(_, id)| *id);
         receipts::follow_history(view, source, &mut cursor, history)?;
     }
     // A cursor's watermark must hold for all shared slots.
     cursor.closed = cursor.closed.max(watermarks.closed(wanted));
     if cursor != known && !cursor.closed.is_zero() && !flaws::has(Flaw::LevelUntold) {
-        view.put(row, cursor.encode(), Parts::NONE);
+        view.put(keys::cursor(heard.origin, heard.group), cursor.encode(), Parts::NONE);
     }
     Ok(())
 }
@@ -249,7 +249,7 @@ fn take(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sync::cursor::{self, Cursors};
+    use crate::sync::cursor::Cursors;
     use flotilla_model::entry::SequenceGuard;
     use flotilla_model::view::Overlay;
     use flotilla_topology::stamp::Hlc;

@@ -74,6 +74,9 @@ pub const AUDIT_CHECKPOINTS: u16 = 44;
 /// Ask a replica for the keys in which another copy can differ. Needs format level 5.
 pub const CHANGES: u16 = 45;
 
+/// Ask a leader how its log continues that of a split group. Needs format level 5.
+pub const LINK_SUCCESSION: u16 = 46;
+
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;
 

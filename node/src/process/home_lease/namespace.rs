@@ -6,6 +6,7 @@ use flotilla_base::clock::wall_ms;
 use flotilla_failover::lease::{Holder, Lease};
 use flotilla_failover::messages::{LeaseRequest, LedGroup, Terms};
 use flotilla_failover::policy::Guard;
+use flotilla_group::messages::backup::SplitGate;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::home::guard::{GuardReport, Guarded};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
@@ -22,9 +23,13 @@ const LOST_AFTER_MS: u64 = 1_000;
 pub(super) struct Namespace {
     pub id: NamespaceId,
     name: String,
+    /// The first group and the number of groups, in the map by which the replicas were read.
+    generation: Option<GroupId>,
     partitions: u32,
     pub holder: Holder,
     replicas: BTreeMap<GroupId, Replica>,
+    /// When this process first saw each staged child, so that it is intact as soon as it opens.
+    staged: BTreeMap<GroupId, (Arc<Group>, Hlc)>,
     /// The terms for which the lease has been missing, and since when.
     missing: Option<(Terms, u64)>,
     /// It has been missing for [`LOST_AFTER_MS`].
@@ -46,9 +51,11 @@ impl Namespace {
         Namespace {
             id: info.id,
             name: info.spec.name.clone(),
+            generation: None,
             partitions: info.spec.partitions,
             holder: Holder::default(),
             replicas: BTreeMap::new(),
+            staged: BTreeMap::new(),
             missing: None,
             is_lost: false,
         }
@@ -81,27 +88,50 @@ impl Namespace {
         self.missing.is_some() || deliveries.any(Delivery::is_leaving)
     }
 
-    /// Whether the namespace is moving here, so that its replicas change from moment to moment.
+    /// Whether the namespace has other groups now, or is moving here, so that its replicas change
+    /// from moment to moment.
     pub(super) fn may_be_stale(&self, map: &ClusterMap) -> bool {
         let home = map.home_of(self.id).map(|it| it.home).filter(|it| it.cluster == map.cluster);
         let is_moving =
             |it: &Replica| !it.report.open || Some(it.report.guarded.terms.home) != home;
-        self.is_active() && home.is_some() && self.replicas.values().any(is_moving)
+        map.namespace(self.id).is_some_and(|info| info.spec.partitions != self.partitions)
+            || (self.is_active() && home.is_some() && self.replicas.values().any(is_moving))
     }
 
     /// Reads what the local replicas have applied.
     pub(super) fn read(&mut self, routes: &RoutingTable, map: &ClusterMap) {
         let mut before = std::mem::take(&mut self.replicas);
         let ids = map.groups_of(self.id).map(|info| info.id);
+        (self.generation, self.partitions) = (ids.clone().min(), ids.clone().count() as u32);
+        // A child that opens during this call must be found by one of the two passes.
+        let staged = self.staged_children(routes, map);
         for group in ids.filter_map(|id| routes.group(id)) {
             // A replica that cannot be read claims nothing. Its reads and writes report the error.
             let Ok(Some(report)) = group.guard_report() else { continue };
             let id = group.context.group;
             let known = before.remove(&id).filter(|known| Arc::ptr_eq(&known.group, &group));
-            let found = known.as_ref().map_or_else(|| Hlc::from_ms(wall_ms()), |it| it.found);
+            let found = known.as_ref().map_or_else(|| self.first_seen(&group), |it| it.found);
             let (delivery, notice) = known.map_or((None, None), |it| (it.delivery, it.notice));
             self.replicas.insert(id, Replica { group, found, report, delivery, notice });
         }
+        self.staged = staged;
+    }
+
+    fn staged_children(
+        &self,
+        routes: &RoutingTable,
+        map: &ClusterMap,
+    ) -> BTreeMap<GroupId, (Arc<Group>, Hlc)> {
+        let Some((staging, _)) = map.split_of(self.id) else { return BTreeMap::new() };
+        let all = map.groups_of(staging.id).chain(map.groups_of(self.id));
+        let local = all.filter_map(|info| routes.group(info.id));
+        let staged = local.filter(|group| group.split_gate() == SplitGate::Staged);
+        staged.map(|it| (it.context.group, (it.clone(), self.first_seen(&it)))).collect()
+    }
+
+    fn first_seen(&self, group: &Arc<Group>) -> Hlc {
+        let known = self.staged.get(&group.context.group).filter(|it| Arc::ptr_eq(&it.0, group));
+        known.map_or_else(|| Hlc::from_ms(wall_ms()), |(_, found)| *found)
     }
 
     /// The greatest assignment of the replicas, with every cluster that one of them does without.
@@ -128,6 +158,7 @@ impl Namespace {
             hears: self.guards().any(|guard| self.holder.hears(guard, now_ms)),
             leased: terms.home.cluster == map.cluster && self.missing.is_none(),
             partitions: self.partitions,
+            generation: self.generation,
             led: current.filter_map(|replica| replica.as_led(blocked, is_loading)).collect(),
             unlinked: routes.unlinked(map, self.id),
             terms,
@@ -190,6 +221,11 @@ impl Namespace {
 }
 
 impl Replica {
+    /// A frozen group may have been replaced, whatever this node's map says.
+    fn leads(&self) -> bool {
+        self.group.leads() && !self.group.is_closed_by_split()
+    }
+
     /// A cold start is recorded in the first entry after it, so an older clock proves nothing.
     fn is_intact(&self) -> bool {
         let GuardReport { progress, safe_ms, .. } = &self.report;
@@ -199,7 +235,7 @@ impl Replica {
     /// A new copy that is loading claims no safe time, so it wins no takeover.
     fn as_led(&self, blocked: &[GroupId], is_loading: bool) -> Option<LedGroup> {
         let (group, report) = (&self.group, &self.report);
-        (group.leads() && has_working_leader(group)).then(|| LedGroup {
+        (self.leads() && has_working_leader(group)).then(|| LedGroup {
             group: group.context.group,
             version: report.guarded.guard.version,
             open: report.open,
@@ -221,7 +257,7 @@ impl Replica {
     /// If this replica leads, has the group commit that it has lost history, or else a new policy
     /// that the voters allow.
     fn obey(&mut self, holder: &Holder, now_ms: u64) {
-        if !self.group.leads() || self.notice.as_ref().is_some_and(|it| !it.is_finished()) {
+        if !self.leads() || self.notice.as_ref().is_some_and(|it| !it.is_finished()) {
             return;
         }
         let GuardReport { guarded: Guarded { guard, terms }, progress, whole, open, .. } =

@@ -146,7 +146,7 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>) {
         let peers: Vec<ClusterId> =
             map.peers.iter().filter(|peer| peer.counts()).map(|peer| peer.id).collect();
         let mut led = keeper.routes.groups();
-        led.retain(|group| !peers.is_empty() && group.leads() && group.synced().is_on());
+        led.retain(|group| !peers.is_empty() && group.leads() && keeper.routes.is_syncing(group));
         let (began, mut before) = (Instant::now(), std::mem::take(&mut searches));
         let mut lags = Vec::new();
         for group in &led {

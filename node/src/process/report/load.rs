@@ -81,7 +81,7 @@ impl Meters {
         load.disk = self.disk.report(keeper);
         load.warming_up = now < self.started + WARM_UP;
         load.mixed_slots = Some(self.mixed_slots.sample(&keeper.routes, now - self.started));
-        for group in keeper.routes.groups().iter().filter(|group| group.synced().is_on()) {
+        for group in keeper.routes.groups().iter().filter(|group| keeper.routes.is_syncing(group)) {
             // A replica whose rows cannot be read is reported as damaged elsewhere.
             let mark = group.incomplete().ok().flatten();
             load.incomplete

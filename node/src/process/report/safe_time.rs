@@ -19,7 +19,7 @@ impl SafeTimes {
         if routes.map().is_none_or(|map| map.peers.is_empty()) {
             return Vec::new();
         }
-        for group in routes.groups().iter().filter(|group| group.synced().is_on()) {
+        for group in routes.groups().iter().filter(|group| routes.is_syncing(group)) {
             let (id, at) = (group.context.group, group.applied().log_id);
             let known = before.remove(&id).filter(|(read_at, _)| *read_at == at);
             // Errors in reading are logged by maintenance, which reads the same rows.

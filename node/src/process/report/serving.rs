@@ -36,7 +36,8 @@ const SAMPLES: usize = 4;
 /// Below the one second that load balancers allow a check by default.
 const ASK_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// Stalled groups and failed requests do not count: they would follow the clients to any node.
+/// Stalled or unfilled groups and failed requests do not count: they would follow the clients to
+/// any node.
 fn penalty(node: &str, map: Option<&ClusterMap>, observed: &Observed) -> u64 {
     let is_up = !observed.stopping && !observed.users_unknown;
     let Some(map) = map.filter(|map| is_up && !map.groups.is_empty()) else { return UNUSABLE };
@@ -44,7 +45,7 @@ fn penalty(node: &str, map: Option<&ClusterMap>, observed: &Observed) -> u64 {
     group_faults(node, map, observed).fold(disk, |penalty, (_, fault)| match fault {
         GroupFault::NoMajority | GroupFault::NoLeader => penalty + GROUP_UNAVAILABLE,
         GroupFault::NotRunning | GroupFault::Behind => penalty | CATCHING_UP,
-        GroupFault::Stalled => penalty,
+        GroupFault::Stalled | GroupFault::Unfilled => penalty,
     })
 }
 

@@ -20,12 +20,17 @@ pub(super) fn report(routes: &RoutingTable, rtt: Duration) -> SplitReport {
         report.rtt_ms = u16::try_from(rtt.as_millis()).unwrap_or(u16::MAX);
         if split.phase != SplitPhase::Swapped {
             let both = local(staging).chain(local(split.target));
-            let repaired = both.filter(|group| matches!(group.incomplete(), Ok(Some(_))));
+            let repaired = both.filter(|group| {
+                group.has_spoiled_copy() || matches!(group.incomplete(), Ok(Some(_)))
+            });
             report.repaired.extend(repaired.map(|group| group.context.group));
             continue;
         }
         report.swapped.insert(staging);
         for child in local(split.target).filter(|child| child.leads()) {
+            if child.needs_refill() {
+                report.unfilled.insert(child.context.group);
+            }
             // In this order, because the child may open between the two reads.
             if child.split_gate() == SplitGate::Open && !child.has_opened_as_child() {
                 report.emptied.insert(child.context.group);

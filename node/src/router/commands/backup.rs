@@ -12,8 +12,8 @@ use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SplitGate, SplitState, SplitStep, Step,
-    split_rows,
+    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SPLIT_SESSION_MIN, SplitGate,
+    SplitState, SplitStep, Step, split_rows,
 };
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::transaction::Ask;
@@ -93,17 +93,22 @@ impl Backups {
         store.ok_or_else(|| io::Error::other("the node is not running"))
     }
 
-    async fn open(&self, session: u64, group: &Group) -> io::Result<Answer> {
+    /// Takes a snapshot. With `refills`, the group is a retired parent that a split copies again.
+    async fn open(&self, session: u64, group: &Group, refills: bool) -> io::Result<Answer> {
         let barrier = match group.barrier().await {
             Ok(barrier) => barrier,
             Err(leader) => return Ok(Answer::Retry { leader }),
         };
-        if group.is_closed_by_split() {
+        if group.is_closed_by_split() && !refills {
             return Ok(Answer::Retry { leader: None });
         }
         let (engine, id) = (self.store(|stores| &stores.engine)?, group.context.group);
         let (rows, meta) = blocking(move || FrozenRows::of_group(&engine, id)).await?;
-        if let Some(reason) = unfinished::reason(group, &rows)? {
+        let reason = match refills {
+            true => (!group.can_refill()).then(|| format!("the old group {id} has lost rows too")),
+            false => unfinished::reason(group, &rows)?,
+        };
+        if let Some(reason) = reason {
             return Ok(Answer::Refused(reason));
         }
         let time_ms = barrier.clock_ms.max(meta.clock.ms());
@@ -297,7 +302,8 @@ impl RoutingTable {
             }
             Call::Open { session, group } => {
                 let Some(group) = self.group(group) else { return Ok(None) };
-                backups.open(session, &group).await?
+                let refills = session >= SPLIT_SESSION_MIN && self.is_retired_parent(&group);
+                backups.open(session, &group, refills).await?
             }
             Call::OpenKept { session, group, before } => {
                 backups.open_kept(session, group, before).await?
@@ -337,6 +343,13 @@ impl RoutingTable {
                     || matches!(&asked, Step::Split(SplitStep::Load { .. }))
                 {
                     step_until_installed(group, asked).await?
+                } else if let Step::Split(SplitStep::Drain { frozen }) = asked {
+                    let answer = step(&group, asked).await?;
+                    let leads = matches!(answer, Answer::Split(_));
+                    match leads && !self.drain(group.context.group, frozen).await {
+                        true => Answer::Retry { leader: Some(self.node.clone()) },
+                        false => answer,
+                    }
                 } else {
                     step(&group, asked).await?
                 }
@@ -344,7 +357,7 @@ impl RoutingTable {
             Call::CatchUp { group, peer } => {
                 let Some(map) = self.map() else { return Ok(None) };
                 let info = map.group(group);
-                let Some(namespace) = info.and_then(|it| map.namespace(it.namespace)) else {
+                let Some(namespace) = info.and_then(|it| map.owner_of(it)) else {
                     return Ok(None);
                 };
                 let caught_up = self.catch_up_with(&map, peer, namespace, None);

@@ -2,7 +2,6 @@
 //! from which archives list the time to restore.
 
 use crate::router::Router;
-use crate::router::replan::was_split;
 use crate::server::{ClientPort, SessionView};
 use flotilla_eval::{BulkClean, CleanCursor};
 use flotilla_group::messages::backup::DeletionNote;
@@ -68,7 +67,7 @@ impl Router {
         self.send_note(session, &map, &scope, &note).await;
         // A frozen parent has refused the note, and the command will run in its children.
         if let Some(newer) = self.routes.map() {
-            scope.retain(|id| map.namespace(*id).is_some_and(|info| was_split(info, &newer)));
+            scope.retain(|id| map.namespace(*id).is_some_and(|info| newer.has_split_since(info)));
             self.send_note(session, &newer, &scope, &note).await;
         }
     }

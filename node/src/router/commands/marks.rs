@@ -4,15 +4,18 @@
 //! `WAITDC` then polls each group's syncer, and `AFTER` the leaders of the groups that own a mark's
 //! slots. A poll is answered as soon as there is progress, and after a second at the latest.
 //! Nothing here times out: the caller drops the future, which cancels everything but the polls in
-//! flight.
+//! flight. After a split, each wait goes on at the children.
 
+mod delivery;
+
+use crate::router::split_gates::open_mark;
 use crate::router::transact::no_map;
 use crate::router::{RETRY_PAUSE_MIN, RoutingTable, Target};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::codec::WireValue;
 use flotilla_group::messages::marks::{
-    Arrival, ArrivalRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
+    Arrival, ArrivalRequest, MarkRequest, POLL_MAX, Probe, ProbeRequest,
 };
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
@@ -22,7 +25,6 @@ use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Origin, Role};
 use futures::future::try_join_all;
-use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -35,8 +37,6 @@ const WAITS_MAX: usize = 16_384;
 const POLLS_MAX: usize = 1_024;
 /// The pause between short polls, for a waiter that got no long-poll permit.
 const SHORT_POLL_PAUSE: Duration = Duration::from_millis(100);
-/// The first pause after a failed poll of a syncer.
-const SYNCER_PAUSE_MIN: Duration = Duration::from_millis(4);
 /// The longest pause after a failure.
 const RETRY_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How long another process may take to answer.
@@ -138,7 +138,7 @@ impl RoutingTable {
     async fn mark(&self, group: GroupId) -> Result<WriteMark, Reply> {
         let ask = |leader| async move {
             match leader {
-                Target::Local(leader) => leader.mark().await.ok(),
+                Target::Local(leader) => open_mark(&leader).await.ok(),
                 Target::Node(node) => {
                     let request = MarkRequest { group }.encode();
                     self.call((Role::Node, node.as_str()), Class::Forward, kinds::MARK, request)
@@ -269,7 +269,10 @@ impl RoutingTable {
 
     /// See [`Backend::token`](crate::server::Backend::token).
     pub(in crate::router) async fn token(&self, wanted: Vec<NamespaceId>) -> Result<Token, Reply> {
-        let map = self.map().ok_or_else(no_map)?;
+        self.across_splits(&wanted, |map| self.token_in(map, &wanted)).await
+    }
+
+    async fn token_in(&self, map: Arc<ClusterMap>, wanted: &[NamespaceId]) -> Result<Token, Reply> {
         let count = wanted.iter().flat_map(|id| map.groups_of(*id)).count();
         if count > TOKEN_MARKS_MAX {
             return Err(Reply::error(format!(
@@ -279,7 +282,7 @@ impl RoutingTable {
         }
         let _admitted = self.wait_limits.admit(count)?;
         let mut each = Vec::new();
-        for id in wanted {
+        for &id in wanted {
             let info = map.namespace(id).ok_or_else(dropped)?;
             let marks: Vec<_> = map.groups_of(id).map(|group| self.mark(group.id)).collect();
             if marks.is_empty() {
@@ -298,7 +301,21 @@ impl RoutingTable {
         token: Token,
         stale_reads: bool,
     ) -> Result<(), Reply> {
-        let requests = token_requests(&*self.map().ok_or_else(no_map)?, &token)?;
+        let map = self.map().ok_or_else(no_map)?;
+        let mut namespaces = Vec::new();
+        for (name, _) in &token.namespaces {
+            namespaces.extend(map.namespace_named(name).map(|info| info.id));
+        }
+        self.across_splits(&namespaces, |map| self.await_token_in(map, &token, stale_reads)).await
+    }
+
+    async fn await_token_in(
+        &self,
+        map: Arc<ClusterMap>,
+        token: &Token,
+        stale_reads: bool,
+    ) -> Result<(), Reply> {
+        let requests = token_requests(&map, token)?;
         let _admitted = self.wait_limits.admit(requests.len())?;
         let arrive = |request: ArrivalRequest| async move {
             if !self.await_arrival(request).await? {
@@ -316,53 +333,6 @@ impl RoutingTable {
         let each: Vec<_> = requests.into_iter().map(arrive).collect();
         try_join_all(each).await.map(drop)
     }
-
-    /// See [`Backend::peers_with_writes`](crate::server::Backend::peers_with_writes).
-    pub(in crate::router) fn peers_with_writes(
-        self: &Arc<Self>,
-        namespaces: &[NamespaceId],
-    ) -> Result<BoxStream<'static, Peers>, Reply> {
-        let map = self.map().ok_or_else(no_map)?;
-        let groups = namespaces.iter().flat_map(|id| map.groups_of(*id));
-        let groups: Vec<GroupId> = groups.map(|group| group.id).collect();
-        let admitted = self.wait_limits.admit(groups.len())?;
-        let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
-        let mut each: Vec<BoxStream<'static, (usize, Peers)>> = Vec::new();
-        for (index, group) in groups.iter().copied().enumerate() {
-            let delivery = Delivery {
-                routes: self.clone(),
-                origin,
-                group,
-                mark: None,
-                peers: None,
-                turn: 0,
-                backoff: Backoff::new(SYNCER_PAUSE_MIN, RETRY_PAUSE_MAX),
-            };
-            let polls = stream::unfold(delivery, move |mut delivery| async move {
-                let peers = delivery.poll().await?;
-                Some(((index, peers), delivery))
-            });
-            each.push(polls.boxed());
-        }
-        let mut known: Vec<Option<Peers>> = vec![None; groups.len()];
-        let common = stream::select_all(each).filter_map(move |(index, peers)| {
-            let _admitted = &admitted;
-            let changed = known[index].as_ref() != Some(&peers);
-            known[index] = Some(peers);
-            std::future::ready(changed.then(|| in_all(&known)).flatten())
-        });
-        Ok(common.boxed())
-    }
-}
-
-/// The peers that every group names, once each has answered.
-fn in_all(groups: &[Option<Peers>]) -> Option<Peers> {
-    let mut common = groups.first()?.clone()?;
-    for peers in groups {
-        let peers = peers.as_ref()?;
-        common.retain(|peer| peers.contains(peer));
-    }
-    Some(common)
 }
 
 /// The requests for a token, or why it is refused.
@@ -390,78 +360,9 @@ fn token_requests(map: &ClusterMap, token: &Token) -> Result<Vec<ArrivalRequest>
     Ok(requests)
 }
 
-/// One group's part of a `WAITDC`.
-struct Delivery {
-    routes: Arc<RoutingTable>,
-    origin: Origin,
-    group: GroupId,
-    mark: Option<WriteMark>,
-    /// The peers that have the mark's writes; `None` before the first poll, which does not wait.
-    peers: Option<Peers>,
-    /// Which of the group's learners to ask.
-    turn: usize,
-    backoff: Backoff,
-}
-
-impl Delivery {
-    /// Polls the group's syncer once. `None` if no further peer can be confirmed.
-    async fn poll(&mut self) -> Option<Peers> {
-        let mark = match self.mark {
-            Some(mark) => mark,
-            None => *self.mark.insert(self.routes.mark(self.group).await.ok()?),
-        };
-        let answered = self.ask_syncer(mark).await;
-        let mut peers = self.peers.clone().unwrap_or_default();
-        match answered {
-            Some(answered) if !answered.is_subset(&peers) => {
-                // Peers acknowledge a watermark, which also advances past writes that this group
-                // has lost.
-                let (group, origin) = (self.group, self.origin);
-                let kept = ArrivalRequest { group, origin, mark, any_history: false, wait: true };
-                self.routes.await_arrival(kept).await.ok().filter(|kept| *kept)?;
-                peers.extend(answered);
-            }
-            Some(_) => {}
-            None => {
-                self.turn += 1;
-                sleep(self.backoff.next_pause()).await;
-            }
-        }
-        Some(self.peers.insert(peers).clone())
-    }
-
-    async fn ask_syncer(&self, mark: WriteMark) -> Option<Peers> {
-        let map = self.routes.map()?;
-        let learners = &map.group(self.group)?.learners;
-        let syncer = &learners.get(self.turn % learners.len().max(1))?.syncer;
-        let polls = &self.routes.wait_limits.polls;
-        let permit = self.peers.as_ref().and_then(|_| polls.try_acquire().ok());
-        if self.peers.is_some() && permit.is_none() {
-            sleep(SHORT_POLL_PAUSE).await;
-        }
-        let class = if permit.is_some() { Class::Wait } else { Class::Forward };
-        let wait_beyond = self.peers.clone().filter(|_| permit.is_some());
-        let request = DeliveryRequest { group: self.group, written: mark.written, wait_beyond };
-        let to = (Role::Syncer, syncer.as_str());
-        match self.routes.call(to, class, kinds::DELIVERY, request.encode()).await? {
-            Answer::Done(peers) => Some(peers),
-            Answer::NotLeader(_) | Answer::Refused { .. } => None,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::ids::ClusterId;
-
-    #[test]
-    fn a_peer_counts_once_every_group_names_it() {
-        let peers = |ids: &[u8]| Some(ids.iter().copied().map(ClusterId).collect::<Peers>());
-        assert_eq!(in_all(&[peers(&[2, 3]), None]), None);
-        assert_eq!(in_all(&[peers(&[2]), peers(&[3])]), peers(&[]));
-        assert_eq!(in_all(&[peers(&[2, 3]), peers(&[3])]), peers(&[3]));
-    }
 
     #[test]
     fn waiters_are_limited_and_release_their_permits() {

@@ -24,6 +24,7 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::{FormatLevel, TransferStep};
 use std::iter::once;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How often a move starts over because its source was written meanwhile.
@@ -137,10 +138,15 @@ impl KeyAt<'_> {
         if !has_home || synced.count() < both.len() || map.level < FormatLevel::THREE {
             return Ok(());
         }
-        let group = |at: KeyAt<'_>| place(map, at.session, once(at.key)).map(|(group, _)| group);
-        let added = self.router.routes.add_dependency(map, group(self)?, group(copy)?);
+        let added = self.router.routes.across_splits(&both, |map| self.depend_on(copy, map));
         let no_leader = |_| Reply::error("TRYAGAIN not applied: a database has no leader");
         tokio::time::timeout(DEPENDENCY_DEADLINE, added).await.map_err(no_leader)?
+    }
+
+    async fn depend_on(self, copy: KeyAt<'_>, map: Arc<ClusterMap>) -> Result<(), Reply> {
+        let (group, _) = place(&map, self.session, once(self.key))?;
+        let (on, _) = place(&map, copy.session, once(copy.key))?;
+        self.router.routes.add_dependency(&map, group, on).await
     }
 
     /// The command that writes a dumped value, with its absolute expiry, under this key.

@@ -7,7 +7,6 @@
 
 use super::answer;
 use super::positions::Positions;
-use crate::router::replan::was_split;
 use crate::router::{RoutingTable, Target};
 use crate::server::{Demand, Progress, Space, space_of};
 use flotilla_group::messages::feed::{
@@ -185,7 +184,10 @@ impl Follower {
             self.space.invalidate(None);
         }
         let is_split = self.map.as_ref().is_some_and(|before| {
-            before.namespaces.iter().any(|it| namespaces.contains(&it.id) && was_split(it, map))
+            before
+                .namespaces
+                .iter()
+                .any(|it| namespaces.contains(&it.id) && map.has_split_since(it))
         });
         // A retired group's last messages may be unread, and a dropped namespace gets no more.
         if is_split || self.positions.is_empty() {

@@ -7,13 +7,15 @@ use crate::router::tests::{command, leaderless, session};
 use crate::server::{Backend, FOREIGN_GROUP};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::{Transaction, Watch, WatchStart};
-use flotilla_topology::api::{GroupInfo, LeaderHint, NamespaceSpec, NodeAddresses, NodeInfo};
+use flotilla_topology::api::{
+    GroupInfo, LeaderHint, NamespaceInfo, NamespaceSpec, NodeAddresses, NodeInfo,
+};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::{Split, SplitPhase};
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 
 const TARGET: NamespaceId = NamespaceId(1);
-const PARENT: GroupId = GroupId(1);
+pub(in crate::router) const PARENT: GroupId = GroupId(1);
 
 /// A map with these namespace ids and partition counts, in the order of their groups.
 fn map_of(layout: &[(u32, u32)]) -> ClusterMap {
@@ -43,7 +45,7 @@ fn map_of(layout: &[(u32, u32)]) -> ClusterMap {
 }
 
 /// Group 1 is split into groups 2 and 3. Key `b` goes to the first of them, and `a` to the second.
-fn splitting(phase: SplitPhase) -> ClusterMap {
+pub(in crate::router) fn splitting(phase: SplitPhase) -> ClusterMap {
     let is_swapped = phase == SplitPhase::Swapped;
     let mut map = map_of(if is_swapped { &[(2, 1), (1, 2)] } else { &[(1, 1), (2, 2)] });
     let mut split = Split::new(TARGET);
@@ -63,14 +65,14 @@ fn splitting(phase: SplitPhase) -> ClusterMap {
     map
 }
 
-fn without_staging() -> ClusterMap {
+pub(in crate::router) fn without_staging() -> ClusterMap {
     let mut map = splitting(SplitPhase::Swapped);
     map.namespaces.pop();
     map.groups.remove(0);
     map
 }
 
-fn router_at(map: ClusterMap) -> Arc<Router> {
+pub(in crate::router) fn router_at(map: ClusterMap) -> Arc<Router> {
     let router = leaderless();
     router.routes.set_map(Arc::new(map));
     router
@@ -146,6 +148,34 @@ async fn a_watch_from_another_namespace_is_refused_even_after_a_split() {
         let exec = Transaction { watches, then: vec![command("INCR a")], ..Transaction::default() };
         let reply = router_at(without_staging()).transact(session(), exec).await;
         assert!(matches!(reply, Reply::Error(line) if line.starts_with(b"CROSSSLOT a watched")));
+    }
+}
+
+/// Waits forever while the parent serves, and otherwise counts the groups.
+async fn count_children(map: Arc<ClusterMap>) -> Result<usize, Reply> {
+    if !is_replaced(&map, TARGET, PARENT) {
+        std::future::pending::<()>().await;
+    }
+    Ok(map.groups_of(TARGET).count())
+}
+
+#[tokio::test]
+async fn a_swap_interrupts_a_wait_and_starts_it_over() {
+    let wait = |router: Arc<Router>| -> BoxFuture<'static, Result<usize, Reply>> {
+        Box::pin(async move { router.routes.across_splits(&[TARGET], count_children).await })
+    };
+    assert_after_swap(wait, Ok(2)).await;
+}
+
+#[tokio::test]
+async fn a_token_does_not_take_a_deleted_parent_for_a_dropped_namespace() {
+    for (after, fails) in [(without_staging(), false), (map_of(&[]), true)] {
+        let routes = router_at(splitting(SplitPhase::Pausing)).routes.clone();
+        let mut token = Box::pin(routes.token(vec![TARGET]));
+        assert!(futures::poll!(&mut token).is_pending());
+        routes.set_map(Arc::new(after));
+        let ended = tokio::time::timeout(std::time::Duration::from_millis(100), token).await;
+        assert_eq!(matches!(ended, Ok(Err(_))), fails);
     }
 }
 

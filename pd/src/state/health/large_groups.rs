@@ -2,7 +2,7 @@
 //! Moving such a group would only move the problem.
 
 use crate::state::State;
-use crate::state::namespaces::{GROUPS_MAX, PARTITIONS_MAX};
+use crate::state::namespaces::{GROUPS_MAX, PARTITIONS_MAX, split_command};
 use flotilla_topology::api::{GroupLoad, NamespaceInfo, NodeLoad};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::units::format_size;
@@ -61,16 +61,10 @@ impl State {
         };
         // With a replica of every group on every node, a split frees no space.
         let needs_nodes = is_large && nodes <= usize::from(info.spec.replicas);
-        let remedy = match info.spec.synced {
-            true => format!(
-                "give it {partitions} partitions region by region, as docs/operate/scaling.md \
-                 describes"
-            ),
-            false => format!("run `flotilla namespace split {name} --partitions {partitions}`"),
-        };
+        let command = split_command(&info.spec, partitions as u32);
         Some(format!(
             "group {} of namespace `{name}` dominates the {resource} of node `{node}` with \
-             {amount}: to spread the namespace, {}{remedy}",
+             {amount}: to spread the namespace, {}run {command}",
             replica.group,
             if needs_nodes { "add nodes, and then " } else { "" }
         ))

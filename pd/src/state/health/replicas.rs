@@ -239,10 +239,11 @@ impl State {
     }
 
     /// One line for each live node and each condition that its replicas are in.
-    pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>, of_staging: bool) {
         let highest = self.highest_applied();
         let mut found: BTreeMap<(&String, Condition), (Vec<_>, u64)> = BTreeMap::new();
-        for group in self.durable.groups.values().filter(|it| !self.is_starting_child(it)) {
+        let groups = self.durable.groups.values().filter(|it| !self.is_starting_child(it));
+        for group in groups.filter(|it| self.is_in_staging(it.id) == of_staging) {
             for replica in
                 group.replicas.iter().filter(|it| self.live.shown.nodes.contains(&it.node))
             {

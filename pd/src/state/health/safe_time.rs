@@ -45,6 +45,12 @@ impl State {
                 }
             }
         }
+        for &group in self.durable.groups.keys() {
+            for time in self.inherited_safe_times(group) {
+                let known = groups.entry((group, time.peer)).or_default();
+                *known = (known.0.or(time.received_ms), known.1.or(time.delivered_ms));
+            }
+        }
         // What a peer has acknowledged says nothing once either side has lost history.
         for link in self.links() {
             if let Some(LinkReason::SenderRolledBack | LinkReason::ReceiverRolledBack) = link.reason

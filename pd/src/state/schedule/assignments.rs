@@ -7,6 +7,7 @@
 //!   follow it (`stuck`). The learner id is never reused.
 //! * A learner appears in the map only after its syncer has reported that it is running.
 //! * At most [`TENURES_PER_STEP`] assignments begin per step, so a step fits one transaction.
+//!   The swap of a split assigns all children, because it rewrites their records anyway.
 //!
 //! A new or restarted syncer gets groups from a live one only after 5 s, so that a flapping syncer
 //! moves none.
@@ -14,13 +15,16 @@
 use crate::state::durable::{CHANGES_MAX, Durable, GroupRecord, Tenure};
 use crate::state::{Assigned, Done, Refusal, State, refuse};
 use flotilla_topology::api::Assignment;
-use flotilla_topology::ids::{GroupId, ReplicaId};
-use std::collections::BTreeMap;
+use flotilla_topology::ids::{GroupId, NamespaceId, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// New assignments per step. Each may be in a different record; members and counters need a few
 /// more.
 const TENURES_PER_STEP: usize = 64;
 const _: () = assert!(TENURES_PER_STEP + 8 <= CHANGES_MAX);
+
+/// The groups of each live syncer.
+type Held = BTreeMap<String, Vec<GroupId>>;
 
 /// A group's assignment, unless it has ended.
 pub(in crate::state) fn valid<'a>(durable: &Durable, group: &'a GroupRecord) -> Option<&'a Tenure> {
@@ -94,28 +98,47 @@ impl State {
         if self.live.shown.syncers.is_empty() {
             return;
         }
-        let mut held: BTreeMap<String, Vec<GroupId>> =
+        let stuck = self.stuck();
+        let (held, mut orphans) = self.held_and_orphans(&stuck);
+        orphans.truncate(TENURES_PER_STEP);
+        if orphans.is_empty() {
+            self.even_out(held);
+        } else {
+            self.assign_orphans(held, orphans);
+        }
+    }
+
+    /// Assigns the groups that a swap has given to `target`. Any delay would be replication lag.
+    pub(in crate::state) fn assign_children(&mut self, target: NamespaceId) {
+        let (held, mut orphans) = self.held_and_orphans(&BTreeSet::new());
+        orphans.retain(|id| self.durable.groups[id].namespace == target);
+        self.assign_orphans(held, orphans);
+    }
+
+    /// The synced groups that stay with a live syncer, and those that need one.
+    fn held_and_orphans(&self, stuck: &BTreeSet<GroupId>) -> (Held, Vec<GroupId>) {
+        let mut held: Held =
             self.live.shown.syncers.iter().map(|name| (name.clone(), Vec::new())).collect();
-        let (stuck, mut orphans) = (self.stuck(), Vec::new());
+        let mut orphans = Vec::new();
         for group in self.durable.groups.values().filter(|group| self.is_synced(group)) {
             let tenure = self.tenure(group).filter(|_| !stuck.contains(&group.id));
             let holder = tenure.and_then(|tenure| held.get_mut(&tenure.syncer));
             holder.unwrap_or(&mut orphans).push(group.id);
         }
-        orphans.truncate(TENURES_PER_STEP);
-        for group in &orphans {
+        (held, orphans)
+    }
+
+    fn assign_orphans(&mut self, mut held: Held, orphans: Vec<GroupId>) {
+        for group in orphans {
             let last = |name: &String| self.live.is_barred(name);
             let least = held.iter().min_by_key(|(name, groups)| (last(name), groups.len()));
-            let syncer = least.map(|(name, _)| name.clone()).expect("one is alive");
-            self.begin_tenure(*group, &syncer);
-            held.entry(syncer).or_default().push(*group);
-        }
-        if orphans.is_empty() {
-            self.even_out(held);
+            let Some(syncer) = least.map(|(name, _)| name.clone()) else { return };
+            self.begin_tenure(group, &syncer);
+            held.entry(syncer).or_default().push(group);
         }
     }
 
-    fn even_out(&mut self, mut held: BTreeMap<String, Vec<GroupId>>) {
+    fn even_out(&mut self, mut held: Held) {
         held.retain(|name, _| self.live.is_steady(name));
         for _ in 0..TENURES_PER_STEP {
             let most = held.iter().max_by_key(|(_, groups)| groups.len());

@@ -42,7 +42,7 @@ impl State {
                 let change = planner
                     .conform_sized(&child, size, usize::from(replicas))
                     .expect("a group without replicas needs some")
-                    .map_err(|why| format!("a new group needs {replicas} live nodes, but {why}"))?;
+                    .map_err(|why| self.lack_of_nodes(replicas.into(), &why))?;
                 planner
                     .check_disks(size, &change)
                     .map_err(|why| format!("there is no room for the second copy: {why}"))?;
@@ -61,6 +61,15 @@ impl State {
             .zip(leaders)
             .map(|(nodes, leader)| Placed { nodes, leader })
             .collect())
+    }
+
+    /// The planner advises adding nodes, which is needless if some are only down.
+    fn lack_of_nodes(&self, replicas: usize, why: &dyn std::fmt::Display) -> String {
+        let lack = format!("a new group needs {replicas} live nodes, but");
+        match self.durable.nodes.keys().find(|name| !self.live.shown.nodes.contains(*name)) {
+            Some(name) => format!("{lack} node `{name}` is down: start or replace it first"),
+            None => format!("{lack} {why}"),
+        }
     }
 
     /// A planner that weighs the groups of all other namespaces, and uses only known disk space.

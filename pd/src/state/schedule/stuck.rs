@@ -85,7 +85,8 @@ impl State {
         }
         if !waiting.is_empty() {
             let led = self.led();
-            waiting.retain(|group, _| led.contains(group));
+            // No syncer can follow a child of a split before it opens.
+            waiting.retain(|group, _| led.contains(group) && !self.is_unfilled(*group));
         }
         waiting
     }

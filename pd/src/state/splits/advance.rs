@@ -14,6 +14,13 @@ const PAUSE_MS: u64 = 1_500;
 const PAUSE_ROUND_TRIPS: u64 = 16;
 /// ...or this long for each child.
 const PAUSE_MS_PER_CHILD: u64 = 10;
+/// A synced namespace also gets this many round trips to its farthest peer: one for the drain, and
+/// the others for batches in flight and a lost packet.
+const DRAIN_ROUND_TRIPS: u64 = 3;
+/// The round trip to a peer for which none is configured.
+const PEER_RTT_DEFAULT_MS: u64 = 200;
+/// A longer configured round trip does not extend a pause further.
+const PEER_RTT_MAX_MS: u64 = 2_000;
 
 enum Transition {
     Resume,
@@ -38,6 +45,16 @@ impl State {
     pub(super) fn is_reported_repaired(&self, group: GroupId) -> bool {
         let mut loads = self.live.shown.nodes.iter().filter_map(|node| self.live.loads.get(node));
         loads.any(|load| load.splits.repaired.contains(&group))
+    }
+
+    /// Whether a swapped child stays closed until the command has copied it again.
+    pub(in crate::state) fn is_unfilled(&self, group: GroupId) -> bool {
+        let mut loads = self.live.shown.nodes.iter().filter_map(|node| self.live.loads.get(node));
+        loads.any(|load| load.splits.unfilled.contains(&group))
+    }
+
+    pub(super) fn unfilled_children(&self, target: NamespaceId) -> Vec<GroupId> {
+        self.groups_in(target).map(|group| group.id).filter(|id| self.is_unfilled(*id)).collect()
     }
 
     pub(super) fn is_spoiled(&self, staging: NamespaceId) -> bool {
@@ -92,14 +109,25 @@ impl State {
         if let Some(node) = self.node_that_saw_swap(staging) {
             return Some(if is_inherited { Transition::Swap } else { Transition::Halt(node) });
         }
-        if is_inherited && (self.awaits_any_load() || !self.leaders_report(staging, |_, _| true)) {
+        if is_inherited && !self.would_know_of_swap(staging, split) {
             return None;
         }
         if self.is_spoiled(staging) {
             return Some(Transition::DropSpoiledChildren);
         }
-        (split.phase == SplitPhase::Pausing && self.is_pause_over(staging))
-            .then_some(Transition::Resume)
+        let ends = split.phase == SplitPhase::Pausing
+            && (self.is_pause_over(staging, split) || self.is_pause_void(staging, split));
+        ends.then_some(Transition::Resume)
+    }
+
+    /// Whether enough nodes have reported to end an inherited pause. With a home, the parents'
+    /// leaders suffice, so that no takeover waits for a child: a standby's children take no client
+    /// writes until the home has moved, which every live node would have had to miss as well.
+    fn would_know_of_swap(&self, staging: NamespaceId, split: Split) -> bool {
+        let is_led = |namespace| self.leaders_report(namespace, |_, _| true);
+        let was_standby =
+            self.home_of(split.target).is_some() && self.durable.present_peers().next().is_some();
+        !self.awaits_any_load() && (is_led(staging) || (was_standby && is_led(split.target)))
     }
 
     fn node_that_saw_swap(&self, staging: NamespaceId) -> Option<String> {
@@ -112,15 +140,18 @@ impl State {
     }
 
     /// The time after which PD ends a pause.
-    pub(super) fn pause_limit_ms(&self, staging: NamespaceId) -> u64 {
+    pub(super) fn pause_limit_ms(&self, staging: NamespaceId, target: NamespaceId) -> u64 {
         let rtt_ms = self.live.loads.values().map(|load| load.splits.rtt_ms).max().unwrap_or(0);
-        PAUSE_MS
+        let local_ms = PAUSE_MS
             .max(PAUSE_ROUND_TRIPS * u64::from(rtt_ms))
-            .max(PAUSE_MS_PER_CHILD * u64::from(self.info_of(staging).spec.partitions))
+            .max(PAUSE_MS_PER_CHILD * u64::from(self.info_of(staging).spec.partitions));
+        let peers = self.durable.counting_peers().filter(|_| self.info_of(target).spec.synced);
+        let rtts = peers.map(|peer| peer.rtt_ms.map_or(PEER_RTT_DEFAULT_MS, |ms| ms as u64));
+        local_ms + DRAIN_ROUND_TRIPS * rtts.max().unwrap_or(0).min(PEER_RTT_MAX_MS)
     }
 
-    fn is_pause_over(&self, staging: NamespaceId) -> bool {
-        let limit_ms = self.pause_limit_ms(staging);
+    fn is_pause_over(&self, staging: NamespaceId, split: Split) -> bool {
+        let limit_ms = self.pause_limit_ms(staging, split.target);
         // PD's own clock stands still while it waits for its store, and the wall clock can go back.
         self.split_activity(staging).paused_ms.is_none_or(|(own_ms, wall_ms)| {
             (self.live.now_ms - own_ms).max(self.live.wall_ms.saturating_sub(wall_ms)) >= limit_ms

@@ -1,7 +1,8 @@
 //! Checks that a namespace can be split, and creates its staging namespace.
 
 use super::plan;
-use crate::state::namespaces::{REGION_BY_REGION, check_spec};
+use crate::state::namespaces::check_spec;
+use crate::state::problems::named_groups;
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, SchedulePlan};
 use flotilla_topology::ids::NamespaceId;
@@ -11,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// The most bytes of group records that a swap rewrites. A request to etcd may have 1.5 MiB.
 const SWAP_BYTES_MAX: usize = 1_200 << 10;
+/// The most that an assignment to a syncer adds to the record of a child.
+const ASSIGNMENT_BYTES_MAX: usize = 160;
 
 impl State {
     pub(super) fn start_split(
@@ -27,13 +30,12 @@ impl State {
             self.note_split_activity(staging);
             let line =
                 format!("the split of namespace `{name}` into {partitions} partitions continues");
-            return Ok(self.plan_with_operation(target.id, false, vec![line]));
+            let lines = [vec![line], self.swap_waits(staging, target.id)].concat();
+            return Ok(self.plan_with_operation(target.id, false, lines));
         }
         self.check_not_splitting(target)?;
         if partitions == target.spec.partitions {
-            let line =
-                format!("namespace `{name}` already has that many partitions: nothing changes");
-            return Ok(plan(false, vec![line]));
+            return Ok(self.refill_plan(target));
         }
         check_growth(&target.spec, partitions)?;
         self.check_has_no_split(target)?;
@@ -54,6 +56,19 @@ impl State {
         activity.started_ms = Some(activity.active_ms);
         let lines = self.what_split_means(target, staging);
         Ok(self.plan_with_operation(target.id, true, lines))
+    }
+
+    /// What is left to do for a namespace that has the wanted partitions.
+    fn refill_plan(&self, target: &NamespaceInfo) -> Done {
+        let (name, unfilled) = (&target.spec.name, self.unfilled_children(target.id));
+        let line = match unfilled.is_empty() {
+            true => format!("namespace `{name}` already has that many partitions: nothing changes"),
+            false => format!(
+                "namespace `{name}` is split: the rows of {} are copied again from the old groups",
+                named_groups(&unfilled)
+            ),
+        };
+        plan(!unfilled.is_empty(), vec![line])
     }
 
     /// Begins the split's operation, unless it is running. A recovered store has none.
@@ -96,7 +111,11 @@ impl State {
         target: &NamespaceInfo,
         partitions: u32,
     ) -> Result<NamespaceId, String> {
-        if let Some(group) = self.groups_in(target.id).find(|it| self.may_lose_rows(it)) {
+        let incomplete = self.incomplete_groups();
+        let is_incomplete = |id| target.spec.synced && incomplete.iter().any(|it| it.group == id);
+        let damaged =
+            self.groups_in(target.id).find(|it| self.may_lose_rows(it) || is_incomplete(it.id));
+        if let Some(group) = damaged {
             return Err(format!("group {} must recover first: see `flotilla status`", group.id));
         }
         let placed = self.place_children(target, partitions)?;
@@ -112,10 +131,13 @@ impl State {
         // The size limit stays with the target, and counts only the groups that serve.
         let mut options = target.options.of_level_two();
         (options.colocated, options.split) = (false, Some(Split::new(target.id)));
-        let spec = NamespaceSpec { name, partitions, ..target.spec.clone() };
+        let spec =
+            NamespaceSpec { name, partitions, replicas: target.spec.replicas, synced: false };
         let staging = self.write_namespace(spec, options, placed).id;
         let swapped = Vec::from_iter(self.groups_in(target.id).chain(self.groups_in(staging)));
-        if crate::state::durable::encode(&swapped).len() > SWAP_BYTES_MAX {
+        let assigned = if target.spec.synced { partitions as usize } else { 0 };
+        let bytes = crate::state::durable::encode(&swapped).len();
+        if bytes + assigned * ASSIGNMENT_BYTES_MAX > SWAP_BYTES_MAX {
             return Err(format!(
                 "its {} old and new groups do not fit one transaction of PD's store: use fewer \
                  partitions",
@@ -132,7 +154,7 @@ impl State {
             target.spec.name,
             target.spec.partitions,
             self.info_of(staging).spec.partitions,
-            self.pause_limit_ms(staging) as f64 / 1000.0
+            self.pause_limit_ms(staging, target.id) as f64 / 1000.0
         )];
         let mut added: BTreeMap<&str, (usize, u64)> = BTreeMap::new();
         for child in self.groups_in(staging) {
@@ -150,6 +172,7 @@ impl State {
             lines.push("afterwards, keys that are used together must be in one slot".to_owned());
         }
         lines.extend(self.mixed_slots_lines(target));
+        lines.extend(self.swap_waits(staging, target.id));
         lines.push(
             "the old groups are deleted once the new ones serve; that cannot be undone".to_owned(),
         );
@@ -157,11 +180,8 @@ impl State {
     }
 }
 
-fn check_growth(spec: &NamespaceSpec, partitions: u32) -> Result<(), Refusal> {
+pub(super) fn check_growth(spec: &NamespaceSpec, partitions: u32) -> Result<(), Refusal> {
     let (name, current) = (&spec.name, spec.partitions);
-    if spec.synced {
-        refuse!("namespace `{name}` is synced, so it cannot be split: {REGION_BY_REGION}");
-    }
     check_spec(&NamespaceSpec { partitions, ..spec.clone() })?;
     if partitions < current {
         refuse!(

@@ -2,6 +2,7 @@
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;
+use crate::state::problems::named_groups;
 use flotilla_topology::api::SplitProgress;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::{Split, SplitPhase};
@@ -20,10 +21,13 @@ impl State {
 
     pub(in crate::state) fn split_notices(&self, lines: &mut Vec<String>) {
         lines.extend(self.splits().filter_map(|(id, split)| self.split_line(id, split).ok()));
+        self.split_home_notices(lines);
     }
 
-    pub(in crate::state) fn split_problems(&self, lines: &mut Vec<String>) {
-        lines.extend(self.splits().filter_map(|(id, split)| self.split_line(id, split).err()));
+    /// Those of the splits that only copy, and so affect no client, or those of the others.
+    pub(in crate::state) fn split_problems(&self, lines: &mut Vec<String>, copying: bool) {
+        let splits = self.splits().filter(|(_, it)| (it.phase == SplitPhase::Copying) == copying);
+        lines.extend(splits.filter_map(|(id, split)| self.split_line(id, split).err()));
     }
 
     /// The cause and the remedy, once an inherited pause has lasted too long.
@@ -66,6 +70,11 @@ impl State {
             None => "copying".to_owned(),
         };
         let partitions = self.info_of(staging).spec.partitions;
+        let waits = match self.check_may_swap_here(self.info_of(split.target), partitions) {
+            Ok(()) => self.swap_waits(staging, split.target),
+            Err(refusal) => vec![refusal.0],
+        };
+        let state = [vec![state], waits].concat().join("; ");
         Ok(format!("namespace `{name}` is being split into {partitions} partitions: {state}"))
     }
 
@@ -76,6 +85,16 @@ impl State {
         swapped_for_ms: u64,
     ) -> Result<String, String> {
         let (name, old) = (&self.info_of(split.target).spec.name, &self.info_of(staging).spec.name);
+        let unfilled = self.unfilled_children(split.target);
+        if !unfilled.is_empty() {
+            return Err(format!(
+                "namespace `{name}` does not serve the slots of {}: rows were lost during its \
+                 split; copy them again from the old groups with `flotilla namespace split {name} \
+                 --partitions {} --yes`",
+                named_groups(&unfilled),
+                self.info_of(split.target).spec.partitions
+            ));
+        }
         let kept = format!("namespace `{name}` is split, and its old groups are kept");
         if !self.children_have_opened(split) {
             return match self.children_serve(split) {

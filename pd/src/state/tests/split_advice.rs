@@ -110,7 +110,7 @@ fn a_split_is_suggested_once_for_a_group_that_dominates_a_disk_or_a_load() {
             [(1, 900), (5, 20_000)],
             Some(", run `flotilla namespace split jobs --partitions 4`"),
         ),
-        (100, [(30, 30_000), (1, 0)], Some("32 partitions region by region")),
+        (100, [(30, 30_000), (1, 0)], Some("--partitions 32 --all-clusters`")),
     ] {
         report_sizes(&mut world, disk_gib, figures);
         let lines = suggestions(&world);

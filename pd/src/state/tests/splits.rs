@@ -9,6 +9,8 @@ use flotilla_topology::api::{
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::{NamespaceOptions, SplitPhase};
 
+mod synced;
+
 const MIB: u64 = 1 << 20;
 const JOBS: NamespaceId = NamespaceId(2);
 const STAGING: NamespaceId = NamespaceId(3);
@@ -120,7 +122,7 @@ fn refusals_and_dry_runs_store_nothing() {
         assert!(start(&mut world, partitions).unwrap_err().contains(cause), "{cause}");
     }
     let request = SplitRequest::Start { partitions: 16, force: true };
-    for (name, text) in [("jobs", "from 2 to 16 partitions"), ("default", "region by region")] {
+    for (name, text) in [("jobs", "from 2 to 16 partitions"), ("default", "the swap waits")] {
         let answer = world.input(Input::Split { name: name.into(), request, dry_run: true });
         assert!(format!("{answer:?}").contains(text), "{answer:?}");
     }

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 mod older_peer;
+mod succession;
 
 /// The sender of one group, with controls for operator actions.
 struct Rig {

@@ -27,7 +27,8 @@ impl Shipper {
     /// The timestamp up to which the receiver has committed the group's writes, while it is
     /// connected and its cursor is in our log.
     pub fn delivered(&self) -> Option<flotilla_topology::stamp::Hlc> {
-        (self.up && self.base.id.index <= self.cursor.index).then_some(self.base.closed.hlc)
+        let is_confirmed = self.up && self.succession.is_none();
+        (is_confirmed && self.base.id.index <= self.cursor.index).then_some(self.base.closed.hlc)
     }
 
     /// Everything up to here has been learned.

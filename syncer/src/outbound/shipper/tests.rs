@@ -1,6 +1,6 @@
 use super::*;
 use bytes::Bytes;
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -220,6 +220,9 @@ fn a_patch_without_its_base_leads_to_a_full_sync() {
 fn arbitrary_cursors_from_the_receiver_break_no_invariant() {
     for seed in 0..500 {
         let (mut rig, mut rng, mut learned) = (Rig::new(), StdRng::seed_from_u64(seed), 0u64);
+        if seed >= 250 {
+            (rig, learned) = (child(START), START);
+        }
         for _ in 0..200 {
             let index = rng.random_range(learned.saturating_sub(8)..learned + 4);
             let cursor = if rng.random_bool(0.1) { LogId { term: 9, index } } else { id(index) };
@@ -238,4 +241,69 @@ fn arbitrary_cursors_from_the_receiver_break_no_invariant() {
             rig.after(Duration::from_millis(rng.random_range(0..10)), event);
         }
     }
+}
+
+const START: u64 = 5;
+
+fn succession() -> Succession {
+    let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
+    Succession { origin, parent: GroupId(1), frozen: Hlc::from_ms(9), start: id(START) }
+}
+
+/// A child whose learner starts after `base`, with a peer that has acknowledged only the start.
+fn child(base: u64) -> Rig {
+    let closed = Stamp { hlc: succession().frozen, cluster: ClusterId(1) };
+    let [base, acked] = [base, START].map(|index| Position { closed, ..at(index) });
+    let now = Instant::now();
+    let shipper = Shipper::new(base, now).with_acked(&acked, None);
+    Rig { shipper: shipper.with_succession(Some(succession())), now }
+}
+
+#[test]
+fn nothing_is_sent_or_delivered_before_the_succession_is_acknowledged() {
+    let mut rig = child(START);
+    rig.learn([(6, 10, true)]);
+    for _ in 0..2 {
+        rig.step(Event::LinkDown("closed".into()));
+        let actions = rig.step(Event::LinkUp(id(0)));
+        let [Action::Send(first)] = &actions[..] else { panic!("{actions:?}") };
+        assert_eq!((first.from, first.to.id), (id(0), id(START)));
+        assert_eq!(Succession::decode(&first.effects[0].body).unwrap(), succession());
+        assert_eq!(rig.step(Event::Acked(id(0))), []);
+        assert_eq!(rig.shipper.delivered(), None);
+    }
+    assert_eq!(sent(&rig.step(Event::Acked(id(START)))), [(5, 6)]);
+    assert_eq!(rig.shipper.delivered(), Some(succession().frozen));
+}
+
+#[test]
+fn a_receiver_that_has_or_had_a_cursor_gets_no_succession() {
+    let mut rig = child(START);
+    rig.learn([(6, 10, true)]);
+    assert_eq!(sent(&rig.step(Event::LinkUp(id(START)))), [(5, 6)]);
+    assert_eq!(rig.step(Event::LinkUp(id(0))), []);
+    assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
+}
+
+#[test]
+fn a_refused_succession_or_a_purged_log_leads_to_a_full_sync() {
+    let mut refused = child(START);
+    refused.step(Event::LinkUp(id(0)));
+    refused.step(Event::Refused(flotilla_topology::refusal::needs_full_sync()));
+    assert_eq!(refused.shipper.had_ms(), 0);
+    for mut rig in [refused, child(90)] {
+        assert_eq!(rig.step(Event::LinkUp(id(0))), []);
+        assert_eq!(rig.shipper.state().0, LinkState::NeedsMerge);
+    }
+}
+
+#[test]
+fn a_peer_detached_before_the_succession_misses_only_the_log_after_it() {
+    let mut rig = child(START);
+    rig.step(Event::Detach);
+    assert_eq!(sent(&rig.step(Event::LinkUp(id(0)))), [(0, START)]);
+    let mut rig = child(7);
+    rig.step(Event::Detach);
+    assert_eq!(rig.step(Event::LinkUp(id(0))), [Action::Rewind]);
+    assert_eq!(rig.shipper.missed(), 2);
 }

@@ -60,6 +60,7 @@ pub struct Entry {
 }
 
 /// The reference state of a group.
+#[derive(Clone)]
 struct Group {
     level: Level,
     is: GroupSpec,
@@ -204,6 +205,29 @@ impl History {
             arrived: BTreeMap::new(),
         };
         self.groups.insert(at, group);
+    }
+
+    /// Moves the parent of a split to another place, from which its writes may still arrive.
+    pub fn retire(&mut self, at: At, to: At) {
+        let parent = self.groups.remove(&at).expect("parents are groups that were added");
+        self.groups.insert(to, parent);
+        for group in self.groups.values_mut() {
+            if let Some(count) = group.arrived.remove(&at) {
+                group.arrived.insert(to, count);
+            }
+        }
+    }
+
+    /// Adds a group with its parent's state of some slots. The parent's writes to them precede its
+    /// log, so any cursor of it brings them all.
+    pub fn add_child(&mut self, at: At, parent: At, slots: (u16, u16), slot_of: fn(&[u8]) -> u16) {
+        let mut child = self.groups[&parent].clone();
+        let own = slots.0..=slots.1;
+        child.is.slots = slots;
+        child.keys.retain(|key, _| own.contains(&slot_of(key)));
+        child.own_writes.retain(|(_, update)| own.contains(&update.slot));
+        child.own_writes.iter_mut().for_each(|(index, _)| *index = 0);
+        self.groups.insert(at, child);
     }
 
     /// Sets the rules by which a group writes from now on.

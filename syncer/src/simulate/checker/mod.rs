@@ -165,6 +165,25 @@ impl Checker {
         checker
     }
 
+    /// Follows the swap of a split. All entries of the parents must have been read.
+    pub fn swap(&mut self, cluster: usize, parents: &[SimGroup], children: &[SimGroup]) {
+        // After all serving groups, so that a search by slot finds those first.
+        let retired = |parent: &SimGroup| (cluster, usize::MAX - parent.context.group.0 as usize);
+        for (index, parent) in parents.iter().enumerate() {
+            let lost = self.in_flight.remove(&(cluster, index)).unwrap_or_default();
+            self.lost(lost);
+            self.history.retire((cluster, index), retired(parent));
+            self.places.insert(parent.context.group, retired(parent));
+        }
+        for (index, child) in children.iter().enumerate() {
+            let (at, parent) = ((cluster, index), &parents[index * parents.len() / children.len()]);
+            let slots = (child.context.slots.first.0, child.context.slots.last.0);
+            self.history.add_child(at, retired(parent), slots, |key| Slot::of(key).0);
+            self.places.insert(child.context.group, at);
+            self.read.insert(at, (child.log.len(), child.state.meta.fence));
+        }
+    }
+
     /// Judges a group's further work by the rules of a format level.
     pub fn set_level(&mut self, at: At, level: FormatLevel) {
         let level = match level {
@@ -217,7 +236,7 @@ impl Checker {
                     let entry = Entry::decode(bytes).expect("entries are readable");
                     let observed = self.take_work_of(at, bytes);
                     if fence.admit(logged.log_id.term, entry.header.evaluation) {
-                        let own = entry.header.origin == group.context.origin;
+                        let own = entry.header.origin.cluster == group.context.origin.cluster;
                         let verdict = match own {
                             true => self.own(at, read as u64, &entry, observed),
                             false => self.foreign(at, read as u64, &entry, observed),

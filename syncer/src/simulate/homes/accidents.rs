@@ -14,13 +14,29 @@ impl World {
     /// Wipes a cluster, restores it from an older copy, or creates its namespace again. Its links
     /// stop, which a fence stands in for, and it later rejoins.
     pub(super) fn lose_state(&mut self) {
-        let is_calm = self.mesh.moving().is_none() && !self.mesh.has_fenced();
-        if !is_calm || self.groups().into_iter().any(|at| self.home_row(at).is_none()) {
+        if !self.mesh.is_calm() || self.groups().into_iter().any(|at| self.home_row(at).is_none()) {
             return;
         }
         let cluster = self.rng.roll(self.clusters.len());
+        self.lose_state_of(cluster);
+    }
+
+    /// A cluster of a settled mesh that has split loses its state, and clients go on writing.
+    pub(super) fn lose_state_after_split(&mut self) -> Step {
+        let has_split = |at: &usize| self.groups_ever(*at).count() > self.clusters[*at].len();
+        let Some(cluster) = (0..CLUSTERS).find(has_split) else { return Ok(()) };
+        self.lose_state_of(cluster);
+        for _ in 0..20 {
+            self.deliver_some();
+            self.write_somewhere();
+            self.check_homes()?;
+        }
+        self.settle_homes()
+    }
+
+    fn lose_state_of(&mut self, cluster: usize) {
         let lengths: Vec<usize> = self.clusters[cluster].iter().map(|it| it.log.len()).collect();
-        if !self.deliver_later_entry(cluster) {
+        if self.has_closed_group(cluster) || !self.deliver_later_entry(cluster) {
             return;
         }
         // The first entry is blank, and the second has the first incarnation's live set.
@@ -31,9 +47,12 @@ impl World {
         self.full_syncs.retain(|sync| sync.to.0 != cluster);
         self.calls.retain(|at, _| at.0 != cluster);
         self.now_ms += 2 * OFFSET_MAX_MS as u64 + 1;
+        self.end_split(cluster);
+        let lengths = self.restore_parents(cluster).unwrap_or(lengths);
         for (group, length) in lengths.into_iter().enumerate() {
             let clock = self.clock((cluster, group));
-            let kept = percent.map_or(1, |percent| (length * percent / 100).max(2));
+            let least = self.clusters[cluster][group].open_during.start.max(2);
+            let kept = percent.map_or(1, |percent| (length * percent / 100).max(least));
             self.clusters[cluster][group].roll_back(kept, clock, &mut self.rng);
             (0..self.profile.syncers).for_each(|it| self.start_assignment(cluster, group, it));
         }

@@ -19,6 +19,7 @@ use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
 use super::{SETTLE_ROUNDS, event_log};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
+use flotilla_group::messages::backup::SplitGate;
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::sync::home::{HomeRow, LocalRow};
 use flotilla_model::view::{Overlay, View};
@@ -137,7 +138,7 @@ impl World {
         self.homes.as_mut().expect("this history has a home namespace")
     }
 
-    fn home_history(&mut self) -> Step {
+    pub(super) fn home_history(&mut self) -> Step {
         if self.rng.chance(70) {
             // Created with a home everywhere. Otherwise all clusters write until the first one.
             let home = Home { epoch: 1, cluster: origin(self.rng.roll(CLUSTERS)).cluster };
@@ -146,26 +147,28 @@ impl World {
             self.carry_over(|_| true);
         }
         let (switchovers, deliveries) = (self.rng.pick(&[5, 12, 40]), 1 + self.rng.roll(4));
-        for _ in 0..200 + self.rng.roll(500) {
+        let (least, spread) = if self.profile.splits { (120, 160) } else { (200, 500) };
+        for _ in 0..least + self.rng.roll(spread) {
             self.step(false)?;
             (0..deliveries).for_each(|_| self.deliver_some());
+            let may_fence = self.profile.fences > 0 && !self.splits.delays_fences();
             match self.rng.roll(1000) {
                 0..350 => self.write_somewhere(),
                 350..600 => self.publish_map_to_some_group(),
-                600..606 if self.profile.fences > 0 => self.fail_over(),
-                606..612 if self.profile.fences > 0 => self.lose_state(),
+                600..606 if may_fence => self.fail_over(),
+                606..612 if may_fence => self.lose_state(),
                 612..630 => self.tell_home(),
+                630..640 if may_fence && self.profile.splits => self.lose_state(),
                 roll if roll >= 1000 - switchovers => self.switch_over(),
                 _ => {}
             }
             self.check_homes()?;
         }
         self.end_faults();
-        self.switch_over();
-        self.settle_mesh()?;
-        self.publish_maps();
-        self.settle(SETTLE_ROUNDS)?;
-        self.check_homes()?;
+        self.settle_homes()?;
+        if self.profile.splits && self.rng.chance(20) {
+            self.lose_state_after_split()?;
+        }
         if self.rng.chance(30) {
             self.lose_rows()?;
         }
@@ -176,8 +179,17 @@ impl World {
         }
     }
 
+    fn settle_homes(&mut self) -> Step {
+        self.switch_over();
+        self.settle_mesh()?;
+        self.publish_maps();
+        self.settle(SETTLE_ROUNDS)?;
+        self.check_homes()?;
+        self.check_succeeded()
+    }
+
     fn partial_syncs(&self) -> impl Iterator<Item = &Option<keys::RowKey>> {
-        self.clusters.iter().flatten().flat_map(|group| &group.partial_syncs)
+        (0..CLUSTERS).flat_map(|it| self.groups_ever(it)).flat_map(|group| &group.partial_syncs)
     }
 
     // ---- operators ----
@@ -217,9 +229,16 @@ impl World {
     }
 
     /// The greatest assignment in the maps of the live clusters.
-    fn latest_home(&mut self) -> Option<Home> {
-        let live = self.mesh.live();
-        live.into_iter().filter_map(|at| Some(self.homes().maps[at].as_ref()?.home)).max()
+    fn latest_home(&self) -> Option<Home> {
+        self.mesh.live().into_iter().filter_map(|cluster| self.home_in_map(cluster)).max()
+    }
+
+    pub(super) fn home_in_map(&self, cluster: usize) -> Option<Home> {
+        Some(self.homes.as_ref()?.maps[cluster].as_ref()?.home)
+    }
+
+    pub(super) fn is_home(&self, cluster: usize) -> bool {
+        self.latest_home().is_some_and(|home| home.cluster == origin(cluster).cluster)
     }
 
     /// One operator, or two at once. Choosing the previous home aborts a switchover.
@@ -366,7 +385,7 @@ impl World {
     }
 
     /// The clusters that are neither fenced nor rejoining. There always is one.
-    fn settled(&self) -> Vec<usize> {
+    pub(super) fn settled(&self) -> Vec<usize> {
         self.mesh.live().into_iter().filter(|at| Some(*at) != self.mesh.moving()).collect()
     }
 
@@ -418,7 +437,11 @@ impl World {
         for key in &KEYS[..KEYS_USED] {
             let live = self.mesh.live().into_iter();
             let open: Vec<usize> = live.filter(|cluster| self.is_open(*cluster, key)).collect();
-            let unaware = |cluster: &usize| self.home_row(self.place(*cluster, key)).is_none();
+            let unaware = |cluster: &usize| {
+                let at = self.place(*cluster, key);
+                // A child gets the row when it opens, and accepts no write before that.
+                self.home_row(at).is_none() && self.clusters[at.0][at.1].gate != SplitGate::Staged
+            };
             if open.len() > 1 || (open.len() == 1 && settled.iter().any(unaware)) {
                 return broken("one_writer", format!("{key} is open in {open:?} of {settled:?}"));
             }

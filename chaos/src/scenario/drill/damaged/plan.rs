@@ -102,6 +102,6 @@ impl DrillPlan {
 
     /// Whether it comes from [`DrillPlan::damaged`].
     pub(crate) fn has_damage(&self) -> bool {
-        self.namespaces.contains(&HOMELESS)
+        self.namespaces.contains(&MANUAL)
     }
 }

@@ -76,9 +76,36 @@ fn a_copy_resumes_at_the_least_position_and_the_least_row() {
         ([None, None], has(9, Some(""), 0)),
         ([has(5, None, 8), None], has(5, Some(""), 0)),
         ([has(5, None, 8), has(6, Some("b"), 2)], has(5, Some("b"), 2)),
+        ([has(5, Some("c"), 3), has(6, Some("b"), 2)], has(5, Some("b"), 2)),
+        ([None, has(6, Some("b"), 2)], has(6, Some(""), 0)),
         ([has(6, None, 8), has(5, None, 8)], has(5, None, 8)),
     ] {
         assert_eq!(Some(slowest(at(9), &children)), expected);
+    }
+}
+
+#[test]
+fn a_resumed_run_takes_every_checkpoint_back_before_it_sends_a_row() {
+    let has = |index| Some(CopyCheckpoint { log: at(index), next_row: None, bytes: 1 });
+    let mut feed = feed(slowest(at(9), &[has(8), has(5)]));
+    feed.checkpoint_all();
+    feed.add_log([vec![put(1, 1)]], at(6)).unwrap();
+    for child in &mut feed.children {
+        assert_eq!(take(child)[0], (1, Vec::new(), has(5).unwrap()));
+    }
+}
+
+#[test]
+fn a_refill_gives_a_child_the_same_rows_as_the_first_copy() {
+    let (library, ledger) = (Bytes::from_static(&[0x71, 1, 0]), Bytes::from_static(&[0x71, 5, 0]));
+    let rows = [key(1), key(5000), library, ledger].map(|row| (row, Bytes::new()));
+    for (unfilled, sibling) in [(0, 1), (1, 0)] {
+        let [mut first, mut refill] = [(); 2].map(|()| feed(slowest(at(0), &[None])));
+        refill.skipped = vec![refill.children.remove(sibling).slots];
+        first.add_rows(rows.to_vec(), None).unwrap();
+        refill.add_rows(rows.to_vec(), None).unwrap();
+        assert_eq!(take(&mut refill.children[0]), take(&mut first.children[unfilled]));
+        assert!(refill.add_rows(vec![(key(9000), Bytes::new())], None).is_err());
     }
 }
 

@@ -291,7 +291,7 @@ impl Leader {
 
     fn send_end_markers(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         // A closed group ships nothing.
-        if self.large.old.unsent.is_empty() || self.gate.is_closed() {
+        if self.large.old.unsent.is_empty() || self.gate.is_closed() || self.split.is_closed() {
             return Ok(());
         }
         let at = self.next_context(rows, clock, true)?;

@@ -10,7 +10,7 @@ use super::RETRY;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::backup::{
     Answer, CopyCheckpoint, CopyRun, Destination, Hold, Inheritance, Lineage, Position, Seal,
-    SplitGate, SplitStep, split_destination_under,
+    SplitGate, SplitRecord, SplitStep, split_destination_under,
 };
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
@@ -23,6 +23,7 @@ use flotilla_topology::api::SplitOrder;
 use flotilla_topology::ids::Epoch;
 use flotilla_topology::policy::DiskLevel;
 use std::io;
+use tokio::sync::oneshot;
 
 /// A batch continues in another entry once its rows take this much memory. The index entries of a
 /// batch can be many times its size.
@@ -37,13 +38,21 @@ impl Leader {
         step: &SplitStep,
     ) -> io::Result<Answer> {
         let sealed_in = self.split.record.seal.as_ref().map(|seal| seal.attempt);
+        let SplitRecord { is_refilling, lineage, .. } = self.split.record;
+        let opened_at = lineage.filter(|_| !self.split.is_staged()).map(|it| it.start.log_id);
         Ok(match (step, self.split.record.copy.clone()) {
+            (SplitStep::Seal { start, .. }, _) if opened_at == Some(start.log_id) => {
+                self.split.answer()
+            }
             _ if self.split.record.gate != SplitGate::Staged => Answer::Gone,
             (SplitStep::Begin { parent, .. }, Some(copy)) if copy.parent != *parent => {
                 Answer::Refused(format!("it is a copy of group {}", copy.parent))
             }
             (SplitStep::Begin { run, .. }, Some(copy)) if copy.run == *run => self.split.answer(),
             (SplitStep::Begin { parent, run }, earlier) => {
+                if is_refilling && self.split.record.is_spoiled() {
+                    self.discard_copy(rows);
+                }
                 let checkpoint = earlier.and_then(|copy| copy.checkpoint);
                 let copy = CopyRun { parent: *parent, run: *run, checkpoint, ..CopyRun::default() };
                 self.change_split(rows, |record| record.copy = Some(copy));
@@ -60,9 +69,14 @@ impl Leader {
             }
             (SplitStep::Seal { run, batches, attempt, inheritance, start }, Some(copy))
                 if (copy.run, copy.batches, copy.partial) == (*run, *batches, None)
-                    && sealed_in.max(Some(order.epoch)) <= Some(*attempt) =>
+                    && (is_refilling || sealed_in.max(Some(order.epoch)) <= Some(*attempt)) =>
             {
-                self.seal(rows, &copy, *attempt, inheritance, *start)
+                if let Err(reason) = self.seal(rows, &copy, *attempt, inheritance, *start) {
+                    return Ok(Answer::Refused(reason));
+                }
+                // A refilled child opens at once.
+                self.follow_split(rows, clock)?;
+                self.split.answer()
             }
             _ => Answer::Gone,
         })
@@ -134,43 +148,53 @@ impl Leader {
         attempt: Epoch,
         inheritance: &Bytes,
         start: Position,
-    ) -> Answer {
+    ) -> Result<(), String> {
         if copy.batches == 0 || copy.checkpoint.as_ref().is_none_or(|it| it.next_row.is_some()) {
-            return Answer::Refused("it does not have all rows of its parent".to_owned());
+            return Err("it does not have all rows of its parent".to_owned());
         }
         let inheritance = match Inheritance::decode(inheritance) {
             Ok(inheritance) if inheritance.parent == copy.parent => inheritance,
-            Ok(_) => return Answer::Refused(format!("it is a copy of group {}", copy.parent)),
-            Err(error) => return Answer::Refused(format!("the inheritance is not valid: {error}")),
+            Ok(_) => return Err(format!("it is a copy of group {}", copy.parent)),
+            Err(error) => return Err(format!("the inheritance is not valid: {error}")),
         };
         self.run.observe(self.context.stamp(inheritance.clock));
         let start = Position { time_ms: inheritance.clock.ms(), ..start };
         self.change_split(rows, |record| {
+            // No child opens before its attempt's first seal, so it had no history to lose.
+            let is_repeated = record.seal.as_ref().is_some_and(|seal| seal.attempt == attempt);
+            record.had_cold_start &= is_repeated || record.is_refilling;
             record.lineage = Some(Lineage { parent: copy.parent, start });
             record.seal = Some(Seal { attempt, inheritance });
         });
-        self.split.answer()
+        Ok(())
     }
 
-    /// Unpacks the inheritance, for a map that shows the swap.
-    pub(super) fn open_child(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
-        let (group, record) = (self.context.group, &self.split.record);
-        let Some((seal, lineage)) = record.seal.clone().zip(record.lineage) else {
-            if !std::mem::replace(&mut self.split.has_logged_unsealed, true) {
-                tracing::error!(
-                    %group,
-                    "this group of a split has only a part of its rows, and serves nothing: \
-                     restore the namespace from a backup"
-                );
+    /// Opens a staged child whose map shows the swap, or has it wait for a refill.
+    pub(super) fn follow_swap(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
+        let record = &self.split.record;
+        match (record.seal.clone().zip(record.lineage), record.is_spoiled()) {
+            (Some((seal, lineage)), false) => {
+                self.open_child(rows, clock, seal.inheritance, lineage)?
             }
-            return Ok(());
-        };
-        let mut inherited = seal.inheritance;
+            (None, false) if record.is_refilling => {}
+            _ => self.await_refill(rows),
+        }
+        Ok(())
+    }
+
+    fn open_child(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        mut inherited: Inheritance,
+        lineage: Lineage,
+    ) -> io::Result<()> {
+        self.close();
         // Archives restore whole milliseconds, so a child shares none with its parent.
         self.run.observe(self.context.stamp_at_ms(clock.wall_ms.max(inherited.clock.ms() + 1)));
         let mut view = View::new(rows, &mut self.run.overlay);
-        for (row, value) in inherited.rows {
-            view.put(row, value, Parts::NONE);
+        for (row, value) in &inherited.rows {
+            view.put(row.clone(), value.clone(), Parts::NONE);
         }
         if !inherited.holds.is_empty() {
             inherited.holds.iter_mut().for_each(|hold| hold.index = lineage.start.log_id.index);
@@ -182,8 +206,19 @@ impl Leader {
         copied::continue_builds(&mut self.txn(rows, at), &inherited.builds)?;
         self.change_split(rows, |record| {
             (record.gate, record.copy, record.seal) = (SplitGate::Open, None, None);
+            record.is_refilling = false;
+            record.ancestors =
+                inherited.ancestors.iter().copied().chain([lineage.parent]).collect();
         });
-        tracing::info!(%group, parent = %lineage.parent, "serving after a split");
-        self.load_settings(rows)
+        if at.synced.is_on() {
+            let succession = self.take_over_links(rows, &inherited, lineage.start)?;
+            self.change_split(rows, |record| record.succession = Some(succession));
+            // This timestamp becomes the child's last own write, and is shipped at once.
+            self.announce(rows, clock, oneshot::channel().0)?;
+        }
+        tracing::info!(group = %self.context.group, parent = %lineage.parent, "serving after a split");
+        self.load_home(rows)?;
+        self.load_settings(rows)?;
+        self.resume_history(rows, clock, inherited.clock)
     }
 }

@@ -1,11 +1,15 @@
 //! Splits groups in memory, as the command does.
 
+mod refill;
+mod synced;
+
 use super::*;
 use crate::leader::blocking::Wait;
 use crate::messages::backup::{
     CopyCheckpoint, Destination, Position, split_destination, split_rows,
 };
 use crate::messages::exec::Outcome;
+use crate::sync::incomplete::LossNote;
 use crate::testing::{GROUP, Solo, command, multi, show};
 use flotilla_eval::FlushStep;
 use flotilla_eval::search::{Call, Request};
@@ -44,7 +48,7 @@ fn state(solo: &mut Solo, asked: SplitStep) -> SplitState {
 }
 
 fn see_map(solo: &mut Solo, epoch: u64, role: SplitRole) -> SplitGate {
-    *solo.leader.split.order.lock() = Some(SplitOrder { epoch: Epoch(epoch), role });
+    solo.leader.set_split_order(SplitOrder { epoch: Epoch(epoch), role });
     state(solo, SplitStep::Inspect).gate
 }
 
@@ -122,7 +126,7 @@ impl Rig {
         let SlotRange { first, last } = parent.leader.context.slots;
         let middle = first.0.midpoint(last.0);
         let children = [(first, Slot(middle)), (Slot(middle + 1), last)].map(|(first, last)| {
-            let mut child = Solo::of_slots(SlotRange { first, last });
+            let mut child = parent.child(SlotRange { first, last });
             child.leader.set_policy(parent.leader.policy);
             assert_eq!(see_map(&mut child, 2, SplitRole::Staged), SplitGate::Staged);
             child

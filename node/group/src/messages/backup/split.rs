@@ -2,12 +2,14 @@
 
 pub(super) mod record;
 pub(super) mod rows;
+pub(super) mod succession;
 
 use super::Position;
 use bytes::Bytes;
 use flotilla_base::codec::wire;
 use flotilla_model::entry::RowOp;
 use flotilla_topology::ids::{Epoch, GroupId};
+use flotilla_topology::stamp::Hlc;
 
 /// A step that the leader of a parent or a child evaluates. Each may be repeated. Its answer is
 /// [`Answer::Split`](super::Answer::Split), or `Gone` if its run or attempt is over.
@@ -18,7 +20,8 @@ pub enum SplitStep {
     /// Creates a parent's hold [`Hold::SPLIT`](super::Hold::SPLIT), unless it exists. The leader
     /// removes it for a map after `since` that shows no split, or the swap.
     Follow { since: Epoch },
-    /// Stops a parent. Its log then changes no row that a child gets.
+    /// Stops a parent. Its log then changes no row that a child gets. A retired parent answers
+    /// again, for a refill.
     Freeze { attempt: Epoch },
     /// Hands a staged child to a run of the command, whose batches count from 1.
     Begin { parent: GroupId, run: u64 },
@@ -27,6 +30,9 @@ pub enum SplitStep {
     Load { run: u64, batch: u64, ops: Vec<RowOp>, checkpoint: CopyCheckpoint },
     /// Completes a child that has so many batches. `start` is its position after the last one.
     Seal { run: u64, batches: u64, attempt: Epoch, inheritance: Bytes, start: Position },
+    /// Waits until a synced parent's peers have acknowledged its last timestamp. The node does the
+    /// waiting: a leader only reads the state.
+    Drain { frozen: Hlc },
 }
 
 /// How much of its parent a child has.
@@ -72,9 +78,14 @@ pub struct SplitState {
     pub lineage: Option<Lineage>,
     /// After [`SplitStep::Freeze`], what each child needs besides the copied rows.
     pub inheritance: Option<Bytes>,
+    /// After [`SplitStep::Freeze`] of a synced group, its last timestamp.
+    pub frozen: Option<Hlc>,
+    /// Whether this child is not sealed although its map shows the swap. It must be copied again
+    /// from its retired parent.
+    pub needs_refill: bool,
 }
 
-wire! { enum SplitStep, "a step of a split (0 to 5)" {
+wire! { enum SplitStep, "a step of a split (0 to 6)" {
     0 => Inspect,
     1 => Follow { since: Epoch(epoch: varint) },
     2 => Freeze { attempt: Epoch(epoch: varint) },
@@ -92,6 +103,7 @@ wire! { enum SplitStep, "a step of a split (0 to 5)" {
         inheritance: bytes(usize::MAX),
         start: Position,
     },
+    6 => Drain { frozen },
 }}
 wire! { struct CopyCheckpoint { log: Position, next_row: option(bytes(usize::MAX)), bytes: varint }}
 wire! { struct Lineage { parent, start: Position }}
@@ -106,4 +118,6 @@ wire! { struct SplitState {
     checkpoint,
     lineage,
     inheritance: option(bytes(usize::MAX)),
+    frozen,
+    needs_refill,
 }}

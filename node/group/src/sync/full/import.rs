@@ -97,7 +97,7 @@ pub(crate) fn evaluate(
             incomplete::record_full_sync(&mut view, context, &open.cut)?;
             incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
-            let cursor = read_cursor(&view, *origin, *group)?;
+            let cursor = cursor::read_one(&view, (*origin, *group))?;
             let cut = open.cut;
             if cursor.is_none() {
                 abort_superseded(&mut view, (*origin, *group), cut.slots)?;
@@ -141,15 +141,15 @@ fn open(
     let never = batch::refusal(context, proposer.synced(context, rows)?, cut.origin, cut.slots);
     let mut view = View::new(rows, &mut proposer.overlay);
     let source = (cut.origin, cut.group);
-    if let Some(reason) =
-        never.map_or_else(|| live_set::refusal(&view, source, cut.slots), |n| Ok(Some(n)))?
-    {
+    let lost = rewind::lost_successors(&view, context, cut)?;
+    let ended = live_set::refusal(&view, source, cut.slots)?.filter(|_| lost.is_empty());
+    if let Some(reason) = never.or(ended) {
         return refused(reason);
     }
     if let Some(reason) = incarnation::full_sync_refusal(&view, context)? {
         return refused(reason);
     }
-    let (position, outdated) = match read_cursor(&view, cut.origin, cut.group)? {
+    let (position, outdated) = match cursor::read_one(&view, source)? {
         Some(cursor) if rewind::outdates(&view, cut, &cursor)? => (LogId::default(), Some(cursor)),
         cursor => (cursor.map_or(LogId::default(), |cursor| cursor.position), None),
     };
@@ -168,6 +168,7 @@ fn open(
     if let Some(cursor) = outdated {
         rewind::reset_cursor(&mut view, cut, &cursor)?;
     }
+    rewind::drop_sources(&mut view, &lost)?;
     abort_superseded(&mut view, source, cut.slots)?;
     let row = keys::merge(cut.origin, cut.group);
     let opened = OpenFullSync { id, cut: reconcile::opened(&view, cut.clone())? };
@@ -393,11 +394,6 @@ pub(crate) fn overtaken(
         }
         _ => Ok(()),
     }
-}
-
-fn read_cursor(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Option<Cursor>> {
-    let row = view.get(&keys::cursor(origin, group))?;
-    row.map(|value| Cursor::decode(&value)).transpose().map_err(io::Error::other)
 }
 
 fn read_open(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Option<OpenFullSync>> {

@@ -135,10 +135,20 @@ fn vet(
         (false, Some(_)) => VETTED_MS,
         (false, None) => 0,
     };
+    record_clean(view, clean_ms)?;
+    Ok(true)
+}
+
+/// Rule 7, for an opening child whose parent had live links, and so has passed rule 6.
+pub(crate) fn vet_child(view: &mut View<'_>) -> io::Result<()> {
+    record_clean(view, VETTED_MS)
+}
+
+fn record_clean(view: &mut View<'_>, clean_ms: u64) -> io::Result<()> {
     if let Some(row) = HomeRow::read(view)?.filter(|row| row.discarded_ms < clean_ms) {
         HomeRow { discarded_ms: clean_ms, ..row }.write(view);
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Rule 6, for a loss that a syncer has found.

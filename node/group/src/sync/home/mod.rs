@@ -26,7 +26,8 @@
 //! 6. A group with keys cuts itself off when it finds that a peer has history which it has lost.
 //!    A failover to the group accepts its earlier losses: the peer's rewind saves and undoes them.
 //! 7. A group that replaces one with a statement is refused until it is *vetted*: it had no keys
-//!    when it learned of the home, has passed rule 6, or has been rewound.
+//!    when it learned of the home, has passed rule 6, or has been rewound. A split over live
+//!    links vets its children.
 //! 8. An open group answers a rival first assignment with a greater one of its own.
 //! 9. A group that has lost rows is closed until it has been refilled (see `incomplete`).
 //!
@@ -46,7 +47,9 @@ pub(crate) mod rewind;
 mod rewind_tests;
 pub(crate) mod unconfirmed;
 
-pub(crate) use admission::{cut_off, excused_until, open_full_sync, refuses_log, rolled_back};
+pub(crate) use admission::{
+    cut_off, excused_until, open_full_sync, refuses_log, rolled_back, vet_child,
+};
 pub use local::LocalRow;
 pub use record::{HomeRow, Statement};
 
@@ -305,6 +308,18 @@ pub(crate) fn stated(
     settle(view, context, moment, Some(statement))
 }
 
+/// A child is bound by its parent's last statement, because it has inherited the home row.
+pub(crate) fn inherit_statement(
+    view: &mut View<'_>,
+    parent: SourceGroup,
+    child: SourceGroup,
+) -> io::Result<()> {
+    if let Some(statement) = Statement::read(view, parent)? {
+        statement.write(view, child);
+    }
+    Ok(())
+}
+
 /// A full sync has finished, and its cursor is recorded.
 pub(crate) fn close_full_sync(
     view: &mut View<'_>,
@@ -319,7 +334,7 @@ pub(crate) fn close_full_sync(
     }
 }
 
-pub(super) fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
+pub(crate) fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
     Ok(view.scan(keys::of_kind(kind), false).next().transpose()?.is_some())
 }
 

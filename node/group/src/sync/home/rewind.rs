@@ -10,9 +10,9 @@ use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{self, IncarnationState};
-use crate::sync::live_set::LiveSet;
-use crate::sync::receipts;
+use crate::sync::live_set::{self, LiveSet};
 use crate::sync::rollback_detection::{GAPS_MAX, Gap};
+use crate::sync::{receipts, succession};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
@@ -146,9 +146,12 @@ pub(super) fn accept(
         }
     }
     let mut local = LocalRow { source: Some(cut.origin.cluster), ..LocalRow::read(view)? };
-    let own = (context.origin.cluster, context.group);
+    let mut own = succession::own_record(view)?.ancestors;
+    own.push(context.group);
+    let kept =
+        watermark(&|it| it.origin.cluster == context.origin.cluster && own.contains(&it.group));
     if let Some(undone) = local.undone.last_mut() {
-        undone.after = undone.after.min(watermark(&|it| (it.origin.cluster, it.group) == own).hlc);
+        undone.after = undone.after.min(kept.hlc);
     }
     local.write(view);
     Ok(())
@@ -177,6 +180,36 @@ pub(crate) fn reset_cursor(
     let cursor = reset(cursor.slots, cursor.closed.min(cut.closed));
     view.put(keys::cursor(cut.origin, cut.group), cursor.encode(), Parts::NONE);
     receipts::forget(view, (cut.origin, cut.group))
+}
+
+/// The cursors that supersede the snapshot's group, if the rewind must drop them all: a failover
+/// went to a copy that was restored from before those groups existed.
+pub(crate) fn lost_successors(
+    view: &View<'_>,
+    context: &GroupContext,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<Cursors> {
+    let overrules = cut.home.iter().any(|row| row.cut_off.contains_key(&context.origin.cluster));
+    if !overrules || !LocalRow::read(view)?.rewinding || live_set::has_ended(view, cut.origin)? {
+        return Ok(Cursors::new());
+    }
+    let successors = cursor::successors(view, (cut.origin, cut.group), cut.slots)?;
+    for cursor in successors.values() {
+        if cursor.closed.is_zero() || !outdates(view, cut, cursor)? {
+            return Ok(Cursors::new());
+        }
+    }
+    Ok(successors)
+}
+
+/// Deletes what the group knows of [`lost_successors`], whose ids may be used again.
+pub(crate) fn drop_sources(view: &mut View<'_>, lost: &Cursors) -> io::Result<()> {
+    for &(origin, group) in lost.keys() {
+        view.delete(keys::cursor(origin, group));
+        view.delete(keys::home_statement(origin, group));
+        receipts::forget(view, (origin, group))?;
+    }
+    Ok(())
 }
 
 /// Ends the rewind once its source has finished, or no peer is left to finish it.

@@ -114,18 +114,37 @@ impl History {
     /// Compares a peer's watermarks with this history. They must have been read before it, or they
     /// could be ahead of it without any loss.
     pub fn lost(&self, heard: &[SourceWatermark]) -> Option<Lost> {
+        let of_origin = heard.iter().filter(|it| it.origin == self.origin);
+        let own = of_origin.clone().find(|it| it.group == self.group).map(|it| it.closed.hlc);
+        // A frozen parent still answers when the peer already follows its children.
+        let is_drained = own == Some(self.latest);
         let mut ours = heard.iter().filter(|heard| heard.origin.cluster == self.origin.cluster);
-        ours.find_map(|heard| {
+        let lost = ours.find_map(|heard| {
             if heard.origin != self.origin {
                 let theirs = heard.origin.incarnation;
                 return (theirs > self.origin.incarnation).then_some(Lost::Incarnation(theirs));
             }
             if heard.group != self.group {
                 let later = heard.group > self.group && heard.slots.intersects(&self.slots);
-                return later.then_some(Lost::Group(heard.group));
+                let is_lost = later && !is_drained && !self.is_excused(heard.closed.hlc);
+                return is_lost.then_some(Lost::Group(heard.group));
             }
             (!self.has_issued(heard.closed.hlc)).then_some(Lost::Writes(heard.closed.hlc))
-        })
+        });
+        if lost.is_some() || own.is_some() {
+            return lost;
+        }
+        // A child has its ancestors' gaps. A dropped namespace's watermark is in the first gap.
+        let earlier = of_origin.filter(|it| it.slots.intersects(&self.slots));
+        let last = earlier.map(|it| it.closed.hlc).max()?;
+        let is_lost = self.gaps.iter().any(|gap| gap.after != Hlc::ZERO && gap.contains(last));
+        is_lost.then_some(Lost::Writes(last))
+    }
+
+    /// Whether a failover has accepted the loss of this timestamp. The gaps then lack the first,
+    /// and the one that reached it.
+    fn is_excused(&self, hlc: Hlc) -> bool {
+        hlc < self.latest && self.gaps.iter().all(|gap| gap.after > hlc)
     }
 }
 

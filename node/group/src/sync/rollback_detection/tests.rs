@@ -118,3 +118,23 @@ proptest! {
         let _ = History::take(&mut Decoder::new(&bytes));
     }
 }
+
+#[test]
+fn a_copy_from_before_a_swap_is_found_even_if_it_has_split_again() {
+    let restored = history(900, vec![gap(0, 100), gap(300, 800)]);
+    let of = |group, closed| SourceWatermark { group: GroupId(group), ..heard(closed) };
+    assert_eq!(restored.lost(&[of(5, 300), of(6, 300)]), Some(Lost::Group(GroupId(6))));
+    for lost_child in [4, 5] {
+        let lost = restored.lost(&[of(3, 300), of(lost_child, 400)]);
+        assert_eq!(lost, Some(Lost::Writes(Hlc(400))));
+    }
+    assert_eq!(restored.lost(&[of(3, 200), of(4, 850)]), None, "its real ancestors");
+}
+
+#[test]
+fn a_child_is_no_loss_for_its_frozen_parent_or_after_a_failover() {
+    let known = [heard(300), SourceWatermark { group: GroupId(6), ..heard(400) }];
+    assert_eq!(history(300, vec![gap(0, 100)]).lost(&known), None);
+    assert_eq!(history(900, vec![gap(850, 860)]).lost(&known), None);
+    assert!(history(900, vec![gap(350, 860)]).lost(&known).is_some());
+}

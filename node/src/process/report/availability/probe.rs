@@ -8,7 +8,8 @@
 use super::rule::{Contact, Lag};
 use crate::router::{RoutingTable, arrival_requests};
 use flotilla_group::messages::marks::{ArrivalRequest, Probe, ProbeRequest};
-use flotilla_topology::ids::{ClusterId, NamespaceId};
+use flotilla_group::messages::token::WriteMark;
+use flotilla_topology::ids::{ClusterId, NamespaceId, Origin};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,8 +28,10 @@ const STARTING: Duration = Duration::from_secs(15);
 const BACKLOG_MAX: usize = 32;
 
 type Key = (ClusterId, NamespaceId);
-/// When marks were fetched, and the requests that check whether their writes have arrived.
-type Fetched = (Instant, Vec<ArrivalRequest>);
+/// The marks of a peer; `None` if the namespace is gone here.
+type Marks = Option<(Origin, Vec<WriteMark>)>;
+/// Marks, and when they were fetched.
+type Fetched = (Instant, Marks);
 
 /// The running measurements: at most one for each peer and namespace.
 pub(super) struct Probes {
@@ -78,9 +81,9 @@ impl Probes {
             let fetched = self.fetch(key).await;
             let now = Instant::now();
             match fetched {
-                Ok(requests) => {
+                Ok(marks) => {
                     backlog.truncate(BACKLOG_MAX - 1);
-                    backlog.push_back((now, requests));
+                    backlog.push_back((now, marks));
                 }
                 Err(contact) => {
                     backlog.clear();
@@ -88,11 +91,12 @@ impl Probes {
                 }
             }
             let round_end = (now + INTERVAL).into();
-            while let Some((fetched, requests)) = backlog.front() {
+            while let Some((fetched, marks)) = backlog.front() {
                 let since = Some(*fetched);
                 lag.send_modify(|lag| {
                     (lag.contact, lag.missing_since) = (Contact::Answered, since)
                 });
+                let requests = self.requests(key.1, marks);
                 // A request also ends when its writes never can arrive.
                 let each: Vec<_> =
                     requests.iter().map(|it| self.routes.await_arrival(*it)).collect();
@@ -110,17 +114,23 @@ impl Probes {
         }
     }
 
-    async fn fetch(&self, (peer, namespace): Key) -> Result<Vec<ArrivalRequest>, Contact> {
+    /// The requests to the groups that serve now. A split may have replaced the earlier ones.
+    fn requests(&self, namespace: NamespaceId, marks: &Marks) -> Vec<ArrivalRequest> {
+        let (Some(map), Some((origin, marks))) = (self.routes.map(), marks) else {
+            return Vec::new();
+        };
+        let mut requests = arrival_requests(&map, namespace, *origin, marks);
+        requests.iter_mut().for_each(|request| request.any_history = true);
+        requests
+    }
+
+    async fn fetch(&self, (peer, namespace): Key) -> Result<Marks, Contact> {
         let map = self.routes.map();
         let info = map.iter().flat_map(|map| &map.namespaces).find(|info| info.id == namespace);
-        let (Some(map), Some(info)) = (&map, info) else { return Ok(Vec::new()) };
+        let (Some(map), Some(info)) = (&map, info) else { return Ok(None) };
         let request = ProbeRequest { peer, namespace: info.spec.name.clone() };
         match self.routes.probe_peer(map, request).await {
-            Probe::Marks(origin, marks) => {
-                let mut requests = arrival_requests(map, namespace, origin, &marks);
-                requests.iter_mut().for_each(|request| request.any_history = true);
-                Ok(requests)
-            }
+            Probe::Marks(origin, marks) => Ok(Some((origin, marks))),
             Probe::Unreachable(why) => Err(Contact::Unreachable(why)),
             Probe::Fenced => Err(Contact::Fenced),
         }

@@ -11,6 +11,7 @@ use flotilla_model::{keys, local_expiry};
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::Slot;
 use std::io;
+use std::ops::Range;
 
 /// The start of the rows with the ledgers of libraries and indexes.
 const LEDGERS: [u8; 2] = [DEFINITIONS, 5];
@@ -53,9 +54,10 @@ fn rule(kind: u8) -> Option<Rule> {
         keys::EXPIRY | keys::GARBAGE | keys::FIELD_DUE | local_expiry::INDEX => Rule::TimeAndSlot,
         keys::INDEX_DOCUMENT => Rule::Documents,
         DEFINITIONS => Rule::Definitions,
-        keys::CURSOR | keys::LIVE | keys::MERGES..=keys::RECEIPTS => Rule::Inherited,
+        keys::CURSOR | keys::LINK_FLOOR | keys::LIVE => Rule::Inherited,
+        keys::MERGES..=keys::RECEIPTS => Rule::Inherited,
         EXPIRED_CURSOR | local_expiry::HORIZON => Rule::Inherited,
-        keys::INDEX_ENTRY | keys::LINK_FLOOR | keys::MERGE | keys::LOSER => Rule::Skipped,
+        keys::INDEX_ENTRY | keys::MERGE | keys::LOSER => Rule::Skipped,
         HOLDS | RESTORE | IN_PLACE_RESTORE | EARLIER_EXPIRY_SEARCH | keys::STAGED => Rule::Skipped,
         keys::WITHHELD | keys::DEPENDENCY | keys::AUDIT => Rule::Skipped,
         keys::INCOMPLETE | keys::SPLIT => Rule::Skipped,
@@ -144,6 +146,13 @@ pub fn split_rows(snapshot: &dyn Rows, from: &Bytes, bytes_max: usize) -> io::Re
         }
     }
     Ok(Answer::Rows { rows, next: None })
+}
+
+/// All rows that a staged child has copied or derived.
+pub(crate) fn copied_ranges() -> impl Iterator<Item = Range<Bytes>> {
+    let is_copied =
+        |kind: &u8| !matches!(rule(*kind), None | Some(Rule::Inherited | Rule::Skipped));
+    (0..u8::MAX).filter(is_copied).chain([keys::INDEX_ENTRY]).map(keys::of_kind)
 }
 
 /// The rows that every child gets when it opens.

@@ -2,12 +2,13 @@
 
 use super::Query;
 use crate::context::GroupContext;
+use crate::sync::cursor::{self, SourceGroup};
 use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
 use crate::sync::home::LocalRow;
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{Gap, put_gaps, take_gaps};
-use crate::sync::{cursor, incomplete, reconcile};
+use crate::sync::{incomplete, receipts, reconcile};
 use flotilla_base::codec::wire;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_eval::large_writes::is_installing;
@@ -41,6 +42,8 @@ pub struct Basis {
     pub(crate) cold_starts: Vec<Gap>,
     /// The group's own writes that rewinds have undone.
     pub(crate) undone: Vec<Gap>,
+    /// The source groups whose writes are covered by the watermarks of their children.
+    pub(crate) parents: Vec<SourceGroup>,
 }
 
 wire! { struct Basis {
@@ -53,6 +56,7 @@ wire! { struct Basis {
     counting,
     cold_starts: with(put_gaps, take_gaps),
     undone: with(put_gaps, take_gaps),
+    parents: list(WATERMARKS_MAX, 3, tuple(origin, group)),
 }}
 
 impl Basis {
@@ -69,16 +73,18 @@ impl Basis {
         if incomplete::of_replica(&view, meta.clock)?.is_some() || is_installing(rows)? {
             return Ok(None);
         }
+        let cursors = cursor::read_view(&view)?;
         Ok(Some(Basis {
             origin: context.origin,
             group: context.group,
             slots: context.slots,
             applied: meta.applied.index,
             stored_bytes,
-            heard: SourceWatermark::of(&cursor::read_view(&view)?),
+            heard: SourceWatermark::of(&cursors),
             counting: reconcile::counting(&view, context.slots, &set)?,
             cold_starts: Record::read(&view)?.map_or(Vec::new(), |record| record.gaps),
             undone: LocalRow::read(&view)?.undone,
+            parents: receipts::parents(&view, context.slots, &cursors)?,
         }))
     }
 
@@ -147,6 +153,7 @@ impl Basis {
             .iter()
             .filter(|it| it.origin == current.origin && it.group < current.group)
             .filter(|it| it.slots.intersects(&current.slots) && it.slots.intersects(&slots))
+            .filter(|it| !self.parents.contains(&(it.origin, it.group)))
             .any(|it| other.watermark(it.origin, it.group) < Some(it.closed.hlc))
     }
 
@@ -169,11 +176,7 @@ impl Basis {
         let mut known = Vec::from_iter(self.heard.iter().filter(|it| it.origin.cluster == of));
         known.sort_by_key(|it| std::cmp::Reverse((it.origin, it.group)));
         let mut left = vec![slots];
-        known.retain(|source| {
-            let is_current = left.iter().any(|slots| slots.intersects(&source.slots));
-            left = left.iter().flat_map(|slots| slots.without(&source.slots)).collect();
-            is_current
-        });
+        known.retain(|source| cursor::take_slots(&mut left, source.slots));
         left.is_empty().then_some(known)
     }
 }

@@ -4,6 +4,7 @@
 //! entries that the sequence guard refused.
 
 use super::{Page, Query};
+use crate::messages::backup::{SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, ELEMENT, HEAD, RowKey};
@@ -70,6 +71,11 @@ pub fn read_page(log: &Entries<'_>, query: &Query) -> io::Result<Option<Page>> {
 /// The first row that an operation changes, or `None` if it stands for changes of many keys.
 fn changed_row(op: RowOp) -> Option<Bytes> {
     match op {
+        // A child's copy does not name the keys that its parent has changed. It ends with the seal,
+        // whose clock is at least the parent's.
+        RowOp::Put { key, value, .. } if key[..] == SplitRecord::ROW => {
+            SplitRecord::decode(&value).is_ok_and(|it| it.gate != SplitGate::Staged).then_some(key)
+        }
         // Enabling sync gives all rows a timestamp, and a mark says that rows were lost.
         RowOp::Put { key, .. } | RowOp::Delete { key } => {
             (!matches!(key.first(), Some(&(keys::SYNCED | keys::INCOMPLETE)))).then_some(key)

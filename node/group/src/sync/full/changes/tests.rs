@@ -1,4 +1,5 @@
 use super::*;
+use crate::messages::backup::{SplitGate, SplitRecord};
 use crate::sync::full::compare::{self, Step};
 use crate::sync::full::import_request::SourceWatermark;
 use crate::sync::rollback_detection::Gap;
@@ -34,6 +35,7 @@ fn basis(cluster: u8, heard: &[(u8, u32, u64)]) -> Basis {
         counting: heard.iter().map(|it| ClusterId(it.0)).collect(),
         cold_starts: Vec::new(),
         undone: Vec::new(),
+        parents: Vec::new(),
     }
 }
 
@@ -83,6 +85,8 @@ fn missing_writes_of_a_superseded_group_make_all_rows_compared() {
     assert_eq!([since(&holder, &other), since(&other, &holder)], [None, Some(80)]);
     other.heard.pop();
     assert_eq!(since(&holder, &other), None);
+    holder.parents.push((origin(3, 1), GroupId(1)));
+    assert_eq!(since(&holder, &other), Some(80), "a child delivers its parent's writes");
 }
 
 /// An entry in term 2 that was evaluated in `term`.
@@ -176,4 +180,21 @@ fn a_large_key_is_compared_in_steps_without_its_neighbours() {
         ranges = rest;
     }
     assert_eq!(counts, [[2, 1], [2, 1], [1, 0]]);
+}
+
+#[test]
+fn the_log_of_a_child_names_keys_only_after_its_seal() {
+    let put = |gate| RowOp::Put {
+        key: keys::single(keys::SPLIT),
+        value: SplitRecord { gate, ..SplitRecord::default() }.encode(),
+        parts: 0,
+    };
+    let log = [
+        record(1, 2, 0, delete("copied")),
+        record(2, 2, 20, put(SplitGate::Staged)),
+        record(3, 2, 30, put(SplitGate::Open)),
+        record(4, 2, 40, delete("a")),
+    ];
+    assert_eq!([0, 20].map(|since| changed(&log, since, u64::MAX)), [None, None]);
+    assert_eq!(changed(&log, 30, u64::MAX).unwrap(), "a");
 }
