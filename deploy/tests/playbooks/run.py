@@ -457,6 +457,12 @@ class Scenario:
         self.play_again("deploy.yml", flotilla_timeout=180)
         assert policies() == [("virginia", True, 1)] * 16
 
+        assert changes(self.play("split.yml", "--check", split=0, partitions=2)) > 0
+        self.play_twice("split.yml", split=0, partitions=2)
+        assert self.flotilla("status").count("namespace default: 2 groups") == 2
+        assert policies() == [("virginia", True, 1)] * 16
+        assert self.client("paris-3").call("GET", "last") == "confirmed"
+
         self.flotilla("namespace", "home", "0-15", "virginia", "--manual")
         output = self.play("deploy.yml")
         assert changes(output) == 0 and "does not hold for default, 1, " in output, output

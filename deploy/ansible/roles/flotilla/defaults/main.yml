@@ -28,7 +28,7 @@ flotilla_delete_data: false
 # The label of a rotation. Certificates and the CA are replaced once for each label.
 flotilla_rotation: "{{ now(utc=true, fmt='%Y-%m-%d') }}"
 # Further arguments for the command of backup.yml, restore.yml, switchover.yml, failover.yml,
-# failback.yml or recover.yml. backup.yml always passes --if-missing.
+# failback.yml, recover.yml or split.yml. backup.yml always passes --if-missing.
 flotilla_options: []
 
 # flotilla_home is in the inventory: the first cluster, if the topology file selects an automatic
