@@ -8,7 +8,8 @@ use super::command::{
 };
 use super::from_peers::count;
 use crate::harness::{
-    Demo, Load, TAKEOVER, busy, ensure, eventually, fill, light, output_text, refused, send, words,
+    Demo, Load, TAKEOVER, busy, ensure, eventually, fill, light, metric, output_text, refused,
+    select, send, words,
 };
 use std::time::{Duration, Instant};
 
@@ -148,26 +149,32 @@ fn a_dry_run_a_refusal_and_a_cancelled_split_leave_the_groups_and_the_home() {
     demo.stop();
 }
 
-/// Dropping the old groups frees so much that the nodes also shorten their logs.
+/// A node shortens its logs when it frees much space, as it does some time after a split.
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_return_soon_after_a_split_compares_only_changed_keys() {
     let _machine = busy();
     let demo = start(false);
     let diagnosis = Diagnosis(&demo);
-    fill(&mut demo.redis("east", 0), 0..40_000, 1024);
+    demo.does(&words("namespace create bulk --partitions 1 --replicas 1 --cluster east"));
+    let mut bulk = select(demo.redis("east", 0), "bulk");
+    fill(&mut bulk, 0..16_000, 8 << 10);
+    demo.does(&words("namespace snapshot bulk --cluster east"));
     Splitting::start_in(&demo, &REGIONS, 8, None).finish();
     demo.is_protected("east");
     let logs = || demo.log("east-syncer") + &demo.log("west-syncer");
     let whole_syncs = logs().matches("comparing all rows").count();
     demo.ctl(&["isolate", "east"]);
     eventually("the standby takes over", || ensure(is_home(&demo, "west"), "not yet"));
-    eventually("the old groups' data is dropped", || {
-        ensure(demo.log("east-n1").contains("dropping its data"), "not yet")
-    });
-    // Time for the purges that would follow.
-    std::thread::sleep(Duration::from_secs(30));
+    // East learns of the takeover, but cannot return yet.
+    demo.ctl(&["kill", "east-syncer"]);
     demo.ctl(&["heal"]);
+    eventually("east is a standby", || ensure(!is_home(&demo, "east"), "not yet"));
+    let log_bytes = || metric(&demo.cluster("east")["nodes"][0], "flotilla_log_disk_bytes")[0];
+    let before = log_bytes();
+    send(&mut bulk, "FLUSHDB");
+    eventually("the log shrinks", || ensure(log_bytes() < before / 2.0, (log_bytes(), before)));
+    demo.ctl(&["restart", "east-syncer"]);
     demo.is_protected("west");
     assert_eq!(logs().matches("comparing all rows").count(), whole_syncs, "{}", logs());
     demo.verify_equal();

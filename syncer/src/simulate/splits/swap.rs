@@ -50,6 +50,8 @@ impl World {
         self.replace_groups(cluster, parents, "restores");
         self.splits.tally.restores += 1;
         for parent in &mut self.clusters[cluster] {
+            // The faults may have ended since, and a skewed clock would then park full syncs.
+            parent.offset_ms = 0;
             parent.restart_at_incarnation(&mut self.rng, origin);
             parent.set_order(self.splits.orders[&cluster]);
         }
