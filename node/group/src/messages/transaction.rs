@@ -343,7 +343,7 @@ impl AskRequest {
     }
 }
 
-fn put_transaction(out: &mut Encoder, transaction: &Transaction) {
+pub(super) fn put_transaction(out: &mut Encoder, transaction: &Transaction) {
     out.put_varint(transaction.watches.len() as u64);
     for Watch { key, since, .. } in &transaction.watches {
         out.put_bytes(key);
@@ -363,7 +363,7 @@ fn put_transaction(out: &mut Encoder, transaction: &Transaction) {
     }
 }
 
-fn take_transaction(input: &mut Decoder<'_>, group: GroupId) -> Result<Transaction, DecodeError> {
+pub(super) fn take_transaction(input: &mut Decoder<'_>, group: GroupId) -> Result<Transaction, DecodeError> {
     let mut transaction = Transaction::default();
     for _ in 0..input.count(WATCHES_MAX, 5)? {
         let key = input.bytes(WORD_BYTES_MAX)?;

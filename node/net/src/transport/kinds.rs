@@ -136,3 +136,7 @@ pub const FAILOVER: u16 = 141;
 pub const PD_DEFINITIONS: u16 = 155;
 /// PD's request to read or change the function libraries or indexes of a node's groups.
 pub const NODE_DEFINITIONS: u16 = 156;
+/// Ask a syncer to carry a request to a node of a peer. Needs format level 5.
+pub const RELAY: u16 = 160;
+/// A syncer delivers the forwarded commands of a peer. Needs format level 5.
+pub const RELAYED: u16 = 161;

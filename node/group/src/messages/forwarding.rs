@@ -1,0 +1,133 @@
+//! The commands that a forwarding port sends to the home of a namespace, and the home's answer.
+//! Both travel in the envelope of `relay`, and need format level 5.
+
+use crate::messages::exec::COMMANDS_MAX;
+use crate::messages::sync::TEXT_BYTES_MAX;
+use crate::messages::token::{NAME_BYTES_MAX, Token};
+use crate::messages::transaction::{Transaction, WATCHES_MAX, put_transaction, take_transaction};
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::GroupId;
+
+const VERSION: u8 = 1;
+
+/// One request of a client, which gets one reply.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// A data command. A script is sealed.
+    Command(Command),
+    /// WATCH of these keys.
+    Watch(Vec<Bytes>),
+    /// EXEC or TXN. Its watches name no group: the home finds that by their keys.
+    Transaction(Box<Transaction>),
+}
+
+/// Stands for the group of a forwarded watch. Its term and proposer number identify the leader.
+pub const ANY_GROUP: GroupId = GroupId(0);
+
+impl Step {
+    /// The commands that it may execute.
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        let (first, second): (&[Command], &[Command]) = match self {
+            Step::Command(command) => (std::slice::from_ref(command), &[]),
+            Step::Watch(_) => (&[], &[]),
+            Step::Transaction(all) => (&all.then, &all.otherwise),
+        };
+        first.iter().chain(second)
+    }
+
+    /// As [`Step::commands`], to change them.
+    pub fn commands_mut(&mut self) -> impl Iterator<Item = &mut Command> {
+        let (first, second): (&mut [Command], &mut [Command]) = match self {
+            Step::Command(command) => (std::slice::from_mut(command), &mut []),
+            Step::Watch(_) => (&mut [], &mut []),
+            Step::Transaction(all) => (&mut all.then, &mut all.otherwise),
+        };
+        first.iter_mut().chain(second)
+    }
+
+    /// Whether executing it twice could differ from executing it once.
+    pub fn writes(&self) -> bool {
+        self.commands().any(|command| command.spec.is_write() || command.is_clean())
+    }
+}
+
+wire! { enum Step, "a command (0), a watch (1) or a transaction (2)" {
+    0 => Command(command: methods(Command::to_wire, Command::from_wire)),
+    1 => Watch(keys: list(WATCHES_MAX, 1, bytes(usize::MAX))),
+    2 => Transaction(transaction: with(put_transaction, take_boxed_transaction)),
+}}
+
+fn take_boxed_transaction(input: &mut Decoder<'_>) -> Result<Box<Transaction>, DecodeError> {
+    take_transaction(input, ANY_GROUP).map(Box::new)
+}
+
+/// Steps that the home is to execute in order.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ForwardRequest {
+    /// The name of the selected namespace.
+    pub namespace: String,
+    /// The assignment that the sender knows. Under any other, nothing is executed.
+    pub home: Home,
+    /// Whether the client speaks RESP3.
+    pub is_resp3: bool,
+    /// The description of the client, if a step deletes keys in bulk and archives should list it.
+    pub deleter: Option<String>,
+    /// At most one batch of a connection.
+    pub steps: Vec<Step>,
+}
+
+wire! { struct ForwardRequest {
+    namespace: text(NAME_BYTES_MAX),
+    home: Home { epoch: varint, cluster },
+    is_resp3,
+    deleter: option(clipped(TEXT_BYTES_MAX)),
+    steps: list(COMMANDS_MAX, 2),
+}}
+wire! { payload ForwardRequest, VERSION, shared }
+
+/// What became of a step.
+#[derive(Debug, Clone, PartialEq)]
+pub enum StepOutcome {
+    /// Its reply, which may report an unknown outcome. The step must not be sent again.
+    Final(Reply),
+    /// It was not applied, and sending it again keeps its order. If it is not, this is its reply.
+    Resend(Reply),
+}
+
+wire! { enum StepOutcome, "a final reply (0) or one to resend (1)" {
+    0 => Final(reply: methods(Reply::to_wire, Reply::from_wire)),
+    1 => Resend(reply: methods(Reply::to_wire, Reply::from_wire)),
+}}
+
+/// The home's answer to a [`ForwardRequest`].
+#[derive(Debug, Clone, PartialEq)]
+pub enum ForwardAnswer {
+    /// The home has worked on the steps.
+    Executed {
+        /// One for each step.
+        outcomes: Vec<StepOutcome>,
+        /// Covers all that the home had acknowledged afterwards. `None` if no outcome is final, or
+        /// a group had no leader.
+        token: Option<Token>,
+    },
+    /// Nothing was executed, because the home lacks a script whose body was left out.
+    NeedsBodies,
+}
+
+wire! { enum ForwardAnswer, "outcomes (0) or a request for bodies (1)" {
+    0 => Executed { outcomes: list(COMMANDS_MAX, 2), token: option(with(put_token, take_token)) },
+    1 => NeedsBodies,
+}}
+wire! { payload ForwardAnswer, VERSION, shared }
+
+fn put_token(out: &mut Encoder, token: &Token) {
+    out.put_bytes(&token.encode());
+}
+
+fn take_token(input: &mut Decoder<'_>) -> Result<Token, DecodeError> {
+    Token::decode(&input.bytes(usize::MAX)?)
+}
