@@ -8,7 +8,7 @@ use crate::exit::{self, Exit};
 use std::path::PathBuf;
 
 /// Subcommands that read the state file.
-const READ_STATE: [&str; 10] = [
+const READ_STATE: [&str; 11] = [
     "status",
     "lag",
     "verify",
@@ -17,6 +17,7 @@ const READ_STATE: [&str; 10] = [
     "member",
     "namespace",
     "operations",
+    "switchover",
     "failover",
     "failback",
 ];
@@ -125,6 +126,7 @@ mod tests {
                 "`flotilla link merge east --cluster west`",
                 format!("`flotilla link merge east --cluster west {state}`"),
             ),
+            ("`flotilla switchover --to west`", format!("`flotilla switchover --to west {state}`")),
         ] {
             assert_eq!(hints.complete(message), completed);
             assert_eq!(Hints::default().complete(message), message);
