@@ -190,7 +190,26 @@ impl Run<'_> {
             let line = format!("nothing is cancelled in `{}`: {why}", self.clusters.name(*id));
             return Err(Exit::error(exit::CANNOT_CONNECT, line));
         }
-        self.check_exists(&copies)
+        self.check_exists(&copies)?;
+        self.report_colocation(&copies)
+    }
+
+    /// Says where colocation stays off after a cancellation. `copies` must be of all clusters.
+    fn report_colocation(&mut self, copies: &Copies) -> anyhow::Result<()> {
+        let name = &self.args.name;
+        let split = copies.find(|_, it| it.partitions > 1).map(|id| self.clusters.name(id));
+        for id in copies.without_colocation() {
+            let at = self.clusters.name(id);
+            let (_, hints) = self.args.operator.find_in_file(Some(&at), None)?;
+            let advice = match &split {
+                Some(other) => format!("it has several partitions in `{other}`"),
+                None => hints.complete(&format!(
+                    "if it was on before, run `flotilla namespace colocate {name} --cluster {at}`"
+                )),
+            };
+            self.report.say(format!("{at}: colocation of `{name}` stays off: {advice}"));
+        }
+        Ok(())
     }
 
     fn check_exists(&self, copies: &Copies) -> anyhow::Result<()> {

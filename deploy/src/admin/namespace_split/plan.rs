@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Default)]
 pub struct RegionCopy {
     pub partitions: u32,
+    is_synced: bool,
     /// It is synced and colocated, so it cannot be linked with a partitioned copy.
     is_colocated: bool,
     /// It keeps the old groups of a split, which a new group may still need.
@@ -55,6 +56,7 @@ impl Copies {
             let phase = status.map.split_of(info.id).map(|(_, split)| split.phase);
             let copy = RegionCopy {
                 partitions: info.spec.partitions,
+                is_synced: info.spec.synced,
                 is_colocated: info.spec.synced && info.options.colocated,
                 has_old_groups: phase == Some(SplitPhase::Swapped),
                 returns_to: status.facts.split_homes.get(name).copied(),
@@ -84,6 +86,12 @@ impl Copies {
 
     pub fn find(&self, test: impl Fn(ClusterId, &RegionCopy) -> bool) -> Option<ClusterId> {
         self.by_cluster.iter().find(|(id, copy)| test(**id, copy)).map(|(id, _)| *id)
+    }
+
+    /// The unsplit clusters in which a run may have ended colocation. Nothing records if it has.
+    pub fn without_colocation(&self) -> Vec<ClusterId> {
+        let is_off = |it: &RegionCopy| it.is_synced && it.partitions == 1 && !it.is_colocated;
+        self.by_cluster.iter().filter(|(_, it)| is_off(it)).map(|(id, _)| *id).collect()
     }
 
     /// `serving` has the clusters whose new groups this run has seen at work.
@@ -203,6 +211,21 @@ mod tests {
             run(&mut all, 20);
             assert_eq!(all.next_step(4, &BTreeSet::new()), Step::Done);
             assert_eq!((all.home, all.first_home()), (Some(EAST), None), "after {steps} steps");
+        }
+    }
+
+    #[test]
+    fn only_a_synced_copy_with_one_partition_can_have_lost_its_colocation() {
+        for (is_synced, partitions, is_colocated, expected) in [
+            (true, 1, false, vec![WEST]),
+            (true, 1, true, vec![]),
+            (true, 4, false, vec![]),
+            (false, 1, false, vec![]),
+        ] {
+            let mut all = regions(None);
+            let copy = RegionCopy { is_synced, partitions, is_colocated, ..RegionCopy::default() };
+            all.by_cluster.insert(WEST, copy);
+            assert_eq!(all.without_colocation(), expected);
         }
     }
 

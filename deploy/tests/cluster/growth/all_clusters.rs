@@ -139,8 +139,10 @@ fn a_dry_run_a_refusal_and_a_cancelled_split_leave_the_groups_and_the_home() {
     drop(Splitting::start_in(&demo, &REGIONS, PARTITIONS, Some("west:sealed")));
     demo.does(&words("namespace split default --all-clusters --cancel --dry-run"));
     assert!(has_split(&demo, "west"));
-    demo.does(&words("namespace split default --all-clusters --cancel"));
+    let cancelled = demo.does(&words("namespace split default --all-clusters --cancel"));
     for region in REGIONS {
+        let advice = format!("`flotilla namespace colocate default --cluster {region} --state ");
+        assert!(cancelled.contains("stays off") && cancelled.contains(&advice), "{cancelled}");
         expect_partitions_in(&demo, region, 1);
     }
     demo.redis("east", 0).becomes(&["SET", "counter", "1"], "OK");
