@@ -143,6 +143,16 @@ impl Run<'_> {
                 self.ask(*id, SplitRequest::Check { partitions, force: *force }).await?.lines,
             );
         }
+        let mut needs_refill = false;
+        for (id, copy) in &copies.by_cluster {
+            if copy.partitions == partitions && copy.has_old_groups {
+                let plan = self.ask(*id, SplitRequest::Check { partitions, force: *force }).await?;
+                if plan.changed {
+                    needs_refill = true;
+                    lines.extend(plan.lines);
+                }
+            }
+        }
         let (set, is_alone) = (copies.set.join("`, `"), copies.by_cluster.len() == 1);
         if let Some(home) = copies.home.filter(|it| unsplit.contains(it) && !is_alone) {
             if copies.is_scattered && copies.first_home().is_none() {
@@ -164,7 +174,7 @@ impl Run<'_> {
             ));
         }
         lines.into_iter().for_each(|line| self.report.say(line));
-        self.report.changed = !unsplit.is_empty() || copies.first_home().is_some();
+        self.report.changed = needs_refill || !unsplit.is_empty() || copies.first_home().is_some();
         Ok(())
     }
 
@@ -290,6 +300,7 @@ impl Run<'_> {
         self.report.print(&format!("{at}: splitting `{name}`"));
         let error = match copy(self.args, &cluster, partitions, &hints, &mut self.stop).await {
             Ok(finished) => {
+                self.report.changed |= finished.changed;
                 let line = summary(name, partitions, &finished, began.elapsed());
                 self.report.say(format!("{at}: {line}"));
                 return Ok(true);

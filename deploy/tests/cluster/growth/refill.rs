@@ -2,7 +2,7 @@
 
 use super::command::{Diagnosis, Splitting, expect_partitions, has_split, map, partitions_in};
 use crate::harness::{
-    Connection, Demo, Process, busy, ensure, eventually, output_text, pipeline, send, signal,
+    Connection, Demo, Process, busy, ensure, eventually, json, output_text, pipeline, send, signal,
     succeeds, words,
 };
 use crate::members::damage::{flip, newest_log};
@@ -47,6 +47,16 @@ fn lose_rows(demo: &Demo, node: &str) -> Process {
 
 #[test]
 fn a_child_that_loses_rows_before_it_opens_stays_closed_until_the_command_refills_it() {
+    refill_with("namespace split default --partitions 4 --json");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_split_of_all_clusters_reports_a_refill_as_a_change() {
+    refill_with("namespace split default --partitions 4 --json --all-clusters");
+}
+
+fn refill_with(line: &str) {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));
     let (diagnosis, address) = (Diagnosis(&demo), demo.address("east", 0, "resp"));
@@ -65,7 +75,6 @@ fn a_child_that_loses_rows_before_it_opens_stays_closed_until_the_command_refill
     });
     let mut repaired = lose_rows(&demo, &swap_without_a_node(&demo));
 
-    let line = "namespace split default --partitions 4 --yes";
     let status = demo.status_says("does not serve the slots of");
     assert!(status.contains("namespace split default --partitions 4"), "{status}");
     // An open child would answer at once, without the lost keys.
@@ -74,9 +83,11 @@ fn a_child_that_loses_rows_before_it_opens_stays_closed_until_the_command_refill
     assert!(!demo.tool(&["status"]).status.success());
     assert!(has_split(&demo, "east"), "the parent is kept");
 
-    let output = demo.tool(&words(line));
+    assert_eq!(json(demo.tool(&words(line)))["changed"], true, "the dry run");
+    let output = demo.tool(&words(&format!("{line} --yes")));
     let text = output_text(&output);
     assert!(output.status.success() && text.contains("lacks rows: refilling it"), "{text}");
+    assert_eq!(json(output)["changed"], true, "{text}");
     let reply = early.next_line();
     assert!(reply.starts_with('-') || reply.trim_end() == format!(":{KEYS}"), "{reply}");
     expect_partitions(&demo, 4);
