@@ -229,7 +229,9 @@ impl<'a> Splitter<'a> {
         }
     }
 
-    async fn await_earlier_split(&self, notify: &dyn Fn(Event<'_>)) -> Result<()> {
+    /// PD refuses a split while it keeps the old groups of the last one, usually for seconds.
+    /// [`Splitter::run`] begins with this wait.
+    pub async fn await_earlier_split(&self, notify: &dyn Fn(Event<'_>)) -> Result<()> {
         let blocks = |map: Arc<ClusterMap>| {
             let target = map.namespace_named(self.name);
             let target = target.filter(|it| it.spec.partitions < self.partitions);

@@ -10,7 +10,7 @@ use crate::exit::{self, Exit};
 use crate::serve::{self, Stop};
 use anyhow::bail;
 use flotilla_backup::cluster::Cluster;
-use flotilla_backup::split::stop_at;
+use flotilla_backup::split::{Event, Splitter, stop_at};
 use flotilla_procedures::clusters::{Clusters, timed_out};
 use flotilla_procedures::report::Report;
 use flotilla_procedures::switchover::Checks;
@@ -69,7 +69,7 @@ impl Run<'_> {
     /// Returns the cluster before whose copy `--no-copy` has stopped.
     async fn split_all(&mut self, partitions: u32) -> anyhow::Result<Option<ClusterId>> {
         if !self.report.dry_run {
-            self.await_earlier_split(partitions).await?;
+            self.prepare(partitions).await?;
         }
         self.check(partitions).await?;
         if self.report.dry_run {
@@ -114,16 +114,26 @@ impl Run<'_> {
         bail!("something else keeps changing `{name}` or its home: see `flotilla status`")
     }
 
-    /// PD refuses a split while it keeps the old groups of the last one, usually for seconds.
-    async fn await_earlier_split(&mut self, partitions: u32) -> anyhow::Result<()> {
-        loop {
-            let copies = self.copies().await?;
-            let keeper = copies.find(|_, it| it.has_old_groups && it.partitions < partitions);
-            let Some(at) = keeper.map(|id| self.clusters.name(id)) else { return Ok(()) };
-            let reason =
-                format!("`{at}` keeps the old groups of the last split (see `flotilla status`)");
-            self.wait(reason).await?;
+    /// Takes each splitter's first wait early, since `check` would be refused during it.
+    async fn prepare(&mut self, partitions: u32) -> anyhow::Result<()> {
+        let copies = self.copies().await?;
+        for (id, _) in copies.by_cluster.iter().filter(|(_, it)| it.has_old_groups) {
+            let ((cluster, _), at) = (self.connect(*id).await?, self.clusters.name(*id));
+            let splitter = Splitter::new(&cluster, &self.args.name, partitions, self.args.force);
+            let report = &self.report;
+            let notify = |event: Event<'_>| {
+                if let Event::Delayed(why) = event {
+                    report.print(&format!("{at}: {why}"));
+                }
+            };
+            let waited = tokio::select! {
+                waited = splitter.await_earlier_split(&notify) => waited,
+                _ = self.stop.asked() => return Err(access::interrupted(REPEAT)),
+            };
+            waited.map_err(|it| access::exit(it).context(at.clone()))?;
+            self.progressed = Instant::now();
         }
+        Ok(())
     }
 
     /// The command that moves the namespace and its set to a cluster.
