@@ -76,6 +76,7 @@ async fn recover(
         let (is_due, is_late) = (course.is_due(&advice, now) || args.dry_run, now >= deadline);
         match advice {
             Advice::Healthy => {
+                report.say("all regions are healthy");
                 conclude(&statuses, report);
                 return Ok(());
             }
@@ -84,6 +85,10 @@ async fn recover(
                 return Ok(());
             }
             Advice::Stop(obstacle) if is_due || (is_late && obstacle != Obstacle::NoTakeover) => {
+                if obstacle == Obstacle::Split {
+                    // The regions have recovered, and a later run would not know the saved files.
+                    conclude(&statuses, report);
+                }
                 return Err(obstacle.error(&why));
             }
             Advice::Take(step) if is_due && course.is_futile(&step) => {
@@ -166,7 +171,7 @@ fn confirm() -> anyhow::Result<()> {
 
 /// Ends with what is left to the operator. The notes name the files of an automatic return.
 fn conclude(statuses: &[Status], report: &mut Report) {
-    let mut lines = vec!["all regions are healthy".to_owned()];
+    let mut lines = Vec::new();
     for status in statuses {
         let notices = status.health.iter().flat_map(|health| &health.notices);
         lines.extend(notices.map(|notice| format!("note from `{}`: {notice}", status.map.name)));

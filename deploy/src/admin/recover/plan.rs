@@ -39,6 +39,8 @@ pub enum Obstacle {
     Paused,
     /// A home seems lost, and no standby has taken over yet.
     NoTakeover,
+    /// The only problems left are those of a split, such as one that no command works on.
+    Split,
 }
 
 impl Obstacle {
@@ -51,6 +53,7 @@ impl Obstacle {
             Obstacle::Silent => (exit::CANNOT_CONNECT, "a PD does not answer"),
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
             Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
+            Obstacle::Split => (exit::FAILED, "a split needs attention"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
     }
@@ -83,6 +86,8 @@ impl Advice {
         let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
         let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
         let worst = worst.or_else(|| unready().map(|why| (Advice::Wait, why)));
+        let split = || statuses.iter().find_map(staging_problem);
+        let worst = worst.or_else(|| split().map(|why| (Advice::Stop(Obstacle::Split), why)));
         worst.unwrap_or((Advice::Healthy, String::new()))
     }
 
@@ -145,6 +150,13 @@ fn unready_copy(at: &Status, regions: &Regions<'_>) -> Option<String> {
             [Defect::Opening, Defect::Filling].into_iter().find(|it| condition.has(*it))?;
         Some(format!("`{namespace}` in `{}` {defect}", at.map.name))
     })
+}
+
+/// A problem of a split's groups that serve no client. It delays no step, but is not healthy.
+fn staging_problem(at: &Status) -> Option<String> {
+    let problems = at.facts.staging_problems.iter().filter_map(|index| at.problems.get(*index));
+    let problems = Vec::from_iter(problems.map(String::as_str));
+    (!problems.is_empty()).then(|| format!("in `{}`, {}", at.map.name, problems.join("; ")))
 }
 
 /// What one run has seen and done.

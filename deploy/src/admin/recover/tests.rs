@@ -168,6 +168,21 @@ fn regions_without_a_crisis_are_not_always_healthy() {
 }
 
 #[test]
+fn an_unattended_split_stops_the_command_once_nothing_else_is_left() {
+    let mut east = east_with(Standing::Live);
+    east.problems.push("no command works on the split".into());
+    east.facts.staging_problems.push(0);
+    assert_eq!(Advice::of(&[as_home(east.clone())], &[]).0, Advice::Wait);
+    east.map.peers.clear();
+    let mut statuses = [east];
+    let (found, why) = Advice::of(&statuses, &[]);
+    assert_eq!(found, Advice::Stop(Obstacle::Split));
+    assert_eq!(why, "in `east`, no command works on the split");
+    statuses[0].problems.push("a replica lags".into());
+    assert_eq!(Advice::of(&statuses, &[]).0, Advice::Wait);
+}
+
+#[test]
 fn advice_counts_only_once_it_has_lasted() {
     let step = Advice::Take(Step::Rejoin("west".into()));
     for (advice, time) in [
