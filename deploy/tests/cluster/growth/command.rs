@@ -120,9 +120,14 @@ impl<'a> Splitting<'a> {
 
     /// Waits until the command, which must keep running, has printed these words.
     pub fn says(&mut self, words: &str) {
+        self.says_times(words, 1);
+    }
+
+    /// The same, at least so many times.
+    pub fn says_times(&mut self, words: &str, times: usize) {
         eventually(&format!("the command says: {words}"), || {
             assert_eq!(self.child.try_wait().unwrap(), None, "{}", output(self.demo));
-            ensure(output(self.demo).contains(words), output(self.demo))
+            ensure(output(self.demo).matches(words).count() >= times, output(self.demo))
         });
     }
 

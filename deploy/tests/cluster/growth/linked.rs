@@ -110,9 +110,8 @@ fn assert_paused_link_delays_swap(demo: &Demo) {
     let reason = "the swap waits because the link to `west` is paused";
     waiting.says(reason);
     demo.status_says(reason);
-    // The copy is small enough to finish in this time.
-    std::thread::sleep(Duration::from_millis(1500));
-    waiting.says(reason);
+    // The plan has the reason. It is printed again when the copy is done and PD puts off the pause.
+    waiting.says_times(reason, 2);
     assert_eq!(partitions_in(demo, "east"), 1);
     send(&mut demo.redis("east", 0), "SET unpaused yes");
     drop(waiting);
