@@ -30,6 +30,9 @@ node:
   # `sentinel: 26379` adds the Sentinel port, which needs an image of 0.4.0 or later. The next
   # port is then the nodes' `sentinel_replica_port`.
   ports: {resp: 6379, clusterResp: 6380, rpc: 7500, http: 7501}
+  # A port, such as 6390, that reads locally and forwards writes to the home; 0 for none. Set it in
+  # every region. It needs an image of 0.5.0 or later.
+  forwardingPort: 0
   storage: {size: 20Gi, className: ""}
   # A node derives its caches from the memory limit.
   resources:

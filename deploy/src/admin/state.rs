@@ -96,6 +96,9 @@ pub struct NodeState {
     /// Address of the node's Sentinel port. Default: none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel: Option<String>,
+    /// Address of the node's forwarding port. Default: none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forwarding: Option<String>,
     /// RPC address of the node.
     pub rpc: String,
     /// Log file of the node.

@@ -312,6 +312,9 @@ impl Writer<'_> {
             config["sentinel_port"] = json!(address.port());
             config["sentinel_replica_port"] = json!(node.replica_port);
         }
+        if let Some(address) = node.forwarding {
+            config["forwarding_port"] = json!(address.port());
+        }
         if options.cluster_follows_home {
             config["cluster_follows_home"] = json!(true);
         }

@@ -3,7 +3,7 @@
 
 use super::layout::{Cluster, Layout, Process};
 use super::routes::Routes;
-use super::{added, files, sentinels, witness};
+use super::{added, files, reserved, witness};
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
@@ -50,8 +50,8 @@ pub struct Fleet {
     runner: Runner,
     clients: BTreeMap<ClusterId, ClientFiles>,
     apis: super::apis::Apis,
-    /// Reserves the nodes' Sentinel ports.
-    sentinel_ports: parking_lot::Mutex<Vec<tokio::net::TcpSocket>>,
+    /// Reserves the nodes' Sentinel and forwarding ports.
+    reserved_ports: parking_lot::Mutex<Vec<tokio::net::TcpSocket>>,
     /// Behind the runner: processes end before their disks go.
     disks: BTreeMap<String, SmallDisk>,
 }
@@ -74,7 +74,7 @@ impl Fleet {
                 ))
             })?);
         }
-        let sentinel_ports = parking_lot::Mutex::new(sentinels::reserve(&mut layout)?);
+        let reserved_ports = parking_lot::Mutex::new(reserved::reserve(&mut layout)?);
         let program = program(&layout)?;
         files::prepare(dir, &original)?;
         let disks = files::mount_disks(dir, &layout)?;
@@ -106,7 +106,7 @@ impl Fleet {
             runner,
             clients,
             apis,
-            sentinel_ports,
+            reserved_ports,
             disks,
         };
         Ok((fleet, deaths))
@@ -127,7 +127,7 @@ impl Fleet {
         let ports = layout.ports().into_iter().filter(|port| !taken.contains(port));
         let held: Vec<HeldPort> =
             ports.map(HeldPort::wanted).collect::<Result<_, _>>().map_err(Exit::usage)?;
-        let sentinel_port = sentinels::reserve(&mut layout)?;
+        let reserved_ports = reserved::reserve(&mut layout)?;
         let cluster = layout.cluster(&cluster)?;
         let node = cluster.nodes.last().context("the new node is not in its cluster")?;
         for from in &cluster.datacenters {
@@ -141,7 +141,7 @@ impl Fleet {
         let program = program(&layout)?;
         added::record(dir, datacenter)?;
         *self.grown.lock() = layout;
-        self.sentinel_ports.lock().extend(sentinel_port);
+        self.reserved_ports.lock().extend(reserved_ports);
         drop(held);
         self.runner.start(plan(&process, dir, &program))?;
         Ok(process)
@@ -473,6 +473,7 @@ impl Fleet {
             http: node.at.http.clone(),
             api: self.api(node),
             sentinel: node.sentinel.map(|address| address.to_string()),
+            forwarding: node.forwarding.map(|address| address.to_string()),
             rpc: node.at.rpc.clone(),
             log: files::log(&self.dir, &node.name),
         }

@@ -100,8 +100,10 @@ pub struct ClusterOptions {
     pub api: bool,
     /// Whether functions, indexes and users are replicated between the clusters.
     pub follow_definitions: bool,
-    /// Whether nodes have a Sentinel port. These are outside the layout too: see `sentinels`.
+    /// Whether nodes have a Sentinel port. These are outside the layout too: see `reserved`.
     pub sentinel: bool,
+    /// Whether nodes have a forwarding port, which is reserved in the same way.
+    pub forwarding: bool,
     /// Whether the cluster ports redirect clients to a namespace's home.
     pub cluster_follows_home: bool,
 }
@@ -190,6 +192,8 @@ pub struct Node {
     pub sentinel: Option<std::net::SocketAddr>,
     /// The port that the Sentinel ports announce as a replica; 0 without a Sentinel port.
     pub replica_port: u16,
+    /// Its forwarding port, once one is reserved.
+    pub forwarding: Option<std::net::SocketAddr>,
 }
 
 /// A placement driver.
@@ -405,6 +409,7 @@ fn node(datacenter: &str, base: usize, n: usize) -> Node {
         },
         sentinel: None,
         replica_port: 0,
+        forwarding: None,
     }
 }
 

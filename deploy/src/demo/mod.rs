@@ -10,10 +10,10 @@ pub mod fleet;
 pub mod layout;
 mod load;
 pub mod overrides;
+mod reserved;
 mod routes;
 mod run;
 mod screen;
-mod sentinels;
 mod show;
 mod witness;
 
@@ -158,6 +158,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
             replace_after,
             api: true,
             sentinel: !args.no_sentinel,
+            forwarding: true,
             cluster_follows_home: args.cluster_follows_home,
             follow_definitions: options.follow_definitions && !args.local_definitions,
             ..options

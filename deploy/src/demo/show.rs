@@ -49,6 +49,11 @@ fn write_welcome(
             let nodes = cluster.nodes.iter().filter(|node| node.datacenter == *datacenter);
             let apis: Vec<String> = nodes.clone().filter_map(|node| fleet.api(node)).collect();
             writeln!(out, "  {:<10} HTTP API at {}", "", apis.join(", "))?;
+            let forwarding: Vec<String> =
+                nodes.clone().filter_map(|node| node.forwarding).map(|at| at.to_string()).collect();
+            if layout.clusters.len() > 1 {
+                writeln!(out, "  {:<10} Forwarding at {}", "", forwarding.join(", "))?;
+            }
             let sentinels: Vec<String> =
                 nodes.filter_map(|node| node.sentinel).map(|at| at.to_string()).collect();
             if !sentinels.is_empty() {

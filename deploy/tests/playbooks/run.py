@@ -383,8 +383,13 @@ class Scenario:
         self.check_writes()
         self.flotilla("namespace", "home", "default", "paris")
         wait_for("paris is the home", lambda: writers() == ["paris"])
+        forwarding = self.client("paris-3", 6390)
+        forwarding.call("SET", "forwarded", "at home")
         self.play_twice("switchover.yml", to="virginia")
         assert writers() == ["virginia"]
+        forwarding.call("SET", "forwarded", "from the standby")
+        for client in (forwarding, self.client("virginia-3")):
+            assert client.call("GET", "forwarded") == "from the standby"
         find = ("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")
         sentinel = self.client("paris-3", 26379)
         homes = [[at, "6379"] for name, at in self.network.addresses.items() if "virginia" in name]

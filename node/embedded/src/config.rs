@@ -95,6 +95,10 @@ pub struct Config {
     /// A second plain port, at which Sentinel clients see this node as a replica.
     #[serde(default, deserialize_with = "lenient::number")]
     pub sentinel_replica_port: Option<u16>,
+    /// A port on the host of `listen.resp` that forwards writes to a namespace's home. With it, the
+    /// node also accepts the writes that linked clusters forward.
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub forwarding_port: Option<u16>,
     /// Whether `listen.cluster_resp` redirects clients to a namespace's home in another cluster.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub cluster_follows_home: bool,
@@ -324,6 +328,7 @@ impl Config {
             lua_time_limit: None,
             sentinel_port: None,
             sentinel_replica_port: None,
+            forwarding_port: None,
             cluster_follows_home: false,
         }
     }
@@ -405,6 +410,7 @@ impl Config {
         settings.options.lua_time_limit = self.lua_time_limit;
         settings.options.sentinel_port = self.sentinel_port;
         settings.options.sentinel_replica_port = self.sentinel_replica_port;
+        settings.options.forwarding_port = self.forwarding_port;
         settings.options.cluster_follows_home = self.cluster_follows_home;
         settings
     }
@@ -518,6 +524,7 @@ mod tests {
             busy-reply-threshold = '9s'
             sentinel_port = 26379
             sentinel_replica_port = 26380
+            forwarding_port = 6390
             cluster_follows_home = true
             listen.resp = '127.0.0.1:6379'
         ";

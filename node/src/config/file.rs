@@ -159,6 +159,8 @@ mod tests {
             assert!(error.contains("must be three numbers"), "{error}");
         }
         assert!(options("sentinel_port = 65536").is_err());
+        assert_eq!(options("forwarding_port = '6390'"), Ok(None));
+        assert!(options("forwarding_port = 65536").is_err());
         assert!(options("sentinel_replica_port = 0").unwrap_err().contains("needs sentinel_port"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());

@@ -31,8 +31,14 @@ impl Settings {
     /// Checks the values, for a standalone node or a cluster member.
     pub fn validate(&self, standalone: bool) -> Result<(), ConfigError> {
         self.config.validate(standalone)?;
-        if self.options.sentinel_port.is_some() && self.config.listen.resp.is_empty() {
-            return Err(ConfigError::Invalid(vec!["sentinel_port needs listen.resp".to_owned()]));
+        let ports = [
+            ("sentinel_port", self.options.sentinel_port),
+            ("forwarding_port", self.options.forwarding_port),
+        ];
+        for (key, port) in ports {
+            if port.is_some() && self.config.listen.resp.is_empty() {
+                return Err(ConfigError::Invalid(vec![format!("{key} needs listen.resp")]));
+            }
         }
         self.options.validate()
     }
@@ -116,6 +122,12 @@ pub struct Options {
     /// Default: none; a free port in the demo.
     #[serde(deserialize_with = "lenient::number")]
     pub sentinel_replica_port: Option<u16>,
+    /// A plain port on the host of `listen.resp` that reads locally and [forwards writes to the
+    /// home](../develop/forwarding.md), usually 6390. With it, the node also accepts the writes
+    /// that linked clusters forward, without checking them against its own users. 0 picks a free
+    /// port. Set it on all nodes or none. Default: none; set in the demo.
+    #[serde(deserialize_with = "lenient::number")]
+    pub forwarding_port: Option<u16>,
     /// The cluster port [redirects clients to the
     /// home](../develop/discovery.md#following-the-home-on-the-cluster-port). Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]

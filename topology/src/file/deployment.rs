@@ -106,6 +106,8 @@ pub struct Ports {
     pub sentinel: u16,
     /// The port at which Sentinel clients see a node as a replica; 0 for none.
     pub sentinel_replica: u16,
+    /// A node's forwarding port; 0 for none.
+    pub forwarding: u16,
     /// A node's RPC port.
     pub node_rpc: u16,
     /// A node's HTTP port.
@@ -134,6 +136,7 @@ impl Default for Ports {
             replica: 6381,
             sentinel: 0,
             sentinel_replica: 0,
+            forwarding: 0,
             node_rpc: 7500,
             node_http: 7501,
             pd_rpc: 7400,
@@ -167,13 +170,14 @@ impl Ports {
     }
 
     /// Each port with its key in the file and the role that binds it; `None` for a witness.
-    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 14] {
+    pub(super) fn keyed(&mut self) -> [(&'static str, Option<Role>, &mut u16); 15] {
         [
             ("resp", Some(Role::Node), &mut self.resp),
             ("cluster_resp", Some(Role::Node), &mut self.cluster_resp),
             ("replica", Some(Role::Node), &mut self.replica),
             ("sentinel", Some(Role::Node), &mut self.sentinel),
             ("sentinel_replica", Some(Role::Node), &mut self.sentinel_replica),
+            ("forwarding", Some(Role::Node), &mut self.forwarding),
             ("node_rpc", Some(Role::Node), &mut self.node_rpc),
             ("node_http", Some(Role::Node), &mut self.node_http),
             ("pd_rpc", Some(Role::Pd), &mut self.pd_rpc),

@@ -173,9 +173,9 @@ pub(crate) struct RawDeploy {
     #[serde(default, deserialize_with = "typed::list")]
     pub files: Vec<Spanned<String>>,
     /// Port numbers from 1024. `<port>` is one of `resp`, `cluster_resp`, `replica` (0 for none),
-    /// `sentinel` and `sentinel_replica` (0 for none, the default), `node_rpc`, `node_http`,
-    /// `pd_rpc`, `pd_http`, `syncer_rpc`, `link`, `syncer_http`, `witness_rpc` and `witness_http`.
-    /// Default: [these](../operate/deployment.md#prepare-the-machines).
+    /// `sentinel`, `sentinel_replica` and `forwarding` (0 for none, the default), `node_rpc`,
+    /// `node_http`, `pd_rpc`, `pd_http`, `syncer_rpc`, `link`, `syncer_http`, `witness_rpc` and
+    /// `witness_http`. Default: [these](../operate/deployment.md#prepare-the-machines).
     #[serde(default, deserialize_with = "typed::integers")]
     pub ports: BTreeMap<String, Spanned<i64>>,
 }

@@ -87,6 +87,9 @@ app.kubernetes.io/component: {{ .role }}
     {{- $_ := set $config "sentinel_port" . }}
     {{- $_ := set $config "sentinel_replica_port" (add1 .) }}
   {{- end }}
+  {{- with int $values.forwardingPort }}
+    {{- $_ := set $config "forwarding_port" . }}
+  {{- end }}
   {{- if $values.passwordSecret }}
     {{- $_ := set $config "requirepass_file" "/etc/flotilla/password/password" }}
   {{- end }}

@@ -41,6 +41,23 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if or .node.ports.forwarding .pd.forwardingPort .syncer.forwardingPort (.witness).forwardingPort }}
+{{- fail "set the forwarding port as node.forwardingPort" }}
+{{- end }}
+{{- $forwarding := default 0 .node.forwardingPort }}
+{{- if ne (toString $forwarding) "0" }}
+{{- if or (lt (int $forwarding) 1024) (gt (int $forwarding) 65535) }}
+{{- fail "node.forwardingPort must be 1024 to 65535, or 0 for none" }}
+{{- end }}
+{{- range $name, $port := .node.ports }}
+{{- if eq (int $port) (int $forwarding) }}
+{{- fail (printf "node.forwardingPort and node.ports.%s are both %d" $name (int $port)) }}
+{{- end }}
+{{- end }}
+{{- if eq (int $forwarding) (int (add1 $sentinel)) }}
+{{- fail "node.forwardingPort is the port after node.ports.sentinel, which serves reads from replicas" }}
+{{- end }}
+{{- end }}
 {{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}
 {{- fail "syncer.external.addresses needs one address for each syncer" }}
 {{- end }}

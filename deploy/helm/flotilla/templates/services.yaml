@@ -16,6 +16,9 @@ spec:
     {{- with int .Values.node.ports.sentinel }}
     - {name: sentinel, port: {{ . }}}
     {{- end }}
+    {{- with int .Values.node.forwardingPort }}
+    - {name: forwarding, port: {{ . }}}
+    {{- end }}
     {{- with .Values.node.ports.api }}
     - {name: api, port: {{ int . }}}
     {{- end }}

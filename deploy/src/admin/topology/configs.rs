@@ -84,6 +84,7 @@ fn node(deployment: &Deployment, cluster: &Cluster, host: &Host) -> Value {
         ("replica_port", host.ports.replica),
         ("sentinel_port", host.ports.sentinel),
         ("sentinel_replica_port", host.ports.sentinel_replica),
+        ("forwarding_port", host.ports.forwarding),
     ];
     for (key, port) in optional.into_iter().filter(|(_, port)| *port != 0) {
         config[key] = json!(port);

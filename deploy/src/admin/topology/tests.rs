@@ -110,7 +110,7 @@ fn two_regions_get_files_that_their_servers_and_tools_accept() {
 }
 
 #[test]
-fn nodes_have_a_sentinel_port_only_if_the_file_names_one() {
+fn nodes_have_sentinel_and_forwarding_ports_only_if_the_file_names_them() {
     let node = |topology: &str| {
         let folder = Folder::with(topology);
         folder.render("");
@@ -119,6 +119,11 @@ fn nodes_have_a_sentinel_port_only_if_the_file_names_one() {
     for example in [TWO_REGIONS, STRETCHED] {
         assert!(node(example).contains("\nsentinel_port = 26379\n"));
         assert!(node(example).contains("\nsentinel_replica_port = 26380\n"));
+    }
+    assert!(node(TWO_REGIONS).contains("\nforwarding_port = 6390\n"));
+    for line in ["", "ports.forwarding = 0"] {
+        let text = node(&TWO_REGIONS.replace("ports.forwarding = 6390", line));
+        assert!(!text.contains("forwarding"), "{line}: {text}");
     }
     for line in ["", "ports.sentinel = 0", "ports.replica = 0", "ports.resp = 26379"] {
         let text = node(

@@ -87,6 +87,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("replica_port", config.replica_port);
     report.set("sentinel_port", options.sentinel_port);
     report.set("sentinel_replica_port", options.sentinel_replica_port);
+    report.set("forwarding_port", options.forwarding_port);
     report.set("cluster_follows_home", options.cluster_follows_home);
     report.set("bdbs_ignore_home", options.bdbs_ignore_home);
     report.set("keep_before_rewind", format!("{:?}", settings.keep_before_rewind()));

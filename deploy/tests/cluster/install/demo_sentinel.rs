@@ -1,4 +1,4 @@
-//! The Sentinel ports of `flotilla demo`.
+//! The Sentinel and forwarding ports of `flotilla demo`.
 
 use crate::harness::{Demo, Redis, eventually, light, show};
 
@@ -28,6 +28,7 @@ fn each_node_has_a_sentinel_port_that_other_regions_name_and_a_restart_keeps() {
         listed.contains(&east.replace(':', " port ")).then_some(()).ok_or(listed)
     });
 
+    let forwarding = demo.address("east", 0, "forwarding");
     demo.ctl(&["kill", "east-n1"]);
     assert!(std::net::TcpStream::connect(&east).is_err(), "a dead node refuses connections");
     demo.ctl(&["restart", "east-n1"]);
@@ -35,4 +36,7 @@ fn each_node_has_a_sentinel_port_that_other_regions_name_and_a_restart_keeps() {
     assert_eq!(demo.sentinel("east", 0), east);
     assert_is_sentinel(&east);
     assert_is_sentinel(&demo.sentinel("east", 1));
+    for address in [forwarding, demo.address("east", 1, "forwarding")] {
+        Redis::new(&address).becomes(&["PING"], "PONG");
+    }
 }

@@ -73,6 +73,13 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     for values in [json!({}), json!({"node": {"ports": {"sentinel": 0}}})] {
         assert!(!rendered(&values).contains("sentinel"), "{values}");
     }
+    let text = rendered(&json!({"node": {"forwardingPort": 6390}}));
+    for part in
+        ["forwarding_port = 6390\\n", "{name: forwarding, port: 6390}", "containerPort: 6390"]
+    {
+        assert!(text.contains(part), "{part}");
+    }
+    assert!(!rendered(&json!({})).contains("forwarding"), "an image before 0.5.0 refuses the key");
     let pinned = rendered(&json!({"image": {"tag": "0.2.0"}, "node": {"readinessPath": "/ready"}}));
     assert!(!pinned.contains("path: \"/serving\""), "an image of 0.2.0 lacks that route");
     let named = files(&json!({"pd": {"httpHosts": ["pd.example"]}}));
@@ -109,6 +116,10 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         (json!({"node": {"ports": {"sentinel": true}}}), "must be 1024 to 65534"),
         (json!({"node": {"ports": {"sentinel": 6379}}}), "node.ports.resp are both 6379"),
         (json!({"pd": {"ports": {"sentinel": 26379}}}), "only nodes have a Sentinel port"),
+        (json!({"node": {"forwardingPort": true}}), "must be 1024 to 65535"),
+        (json!({"node": {"forwardingPort": 6379}}), "node.ports.resp are both 6379"),
+        (json!({"node": {"forwardingPort": 7001, "ports": {"sentinel": 7000}}}), "the port after"),
+        (json!({"node": {"ports": {"forwarding": 6390}}}), "as node.forwardingPort"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
         (
             json!({"node": {"replicas": 1}, "pd": {"bootstrap": {"replicas": 1}}}),
@@ -132,11 +143,11 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let _machine = light();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let port = free_ports(6);
+    let port = free_ports(7);
     let values = json!({
         "archivers": {"main": {"options": ["--keep=7d"]}},
         "exporters": {"main": {}},
-        "node": {"ports": {
+        "node": {"forwardingPort": port + 6, "ports": {
             "rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3,
             "sentinel": port + 4,
         }},
@@ -186,6 +197,7 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let mut sentinel = Redis::new(&format!("{}:{}", pods["db-node-2"], port + 4));
     let master = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]);
     Redis::new(&master.replace(' ', ":")).becomes(&["GET", "a"], "1");
+    Redis::new(&format!("{}:{}", pods["db-node-1"], port + 6)).becomes(&["SET", "a", "1"], "OK");
 
     let state = format!("--state={}", path("tls/clusters.json"));
     for command in values_of::<Vec<String>>(&manifests, "command") {

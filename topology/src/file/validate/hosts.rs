@@ -293,6 +293,7 @@ fn staffed(checker: &mut Checker<'_>, hosts: &Hosts, cluster: &At<Cluster>, link
     };
     all_or_none("replica", |ports| ports.replica);
     all_or_none("sentinel", |ports| ports.sentinel);
+    all_or_none("forwarding", |ports| ports.forwarding);
     if nodes.iter().all(|host| host.ports.sentinel == 0)
         && nodes.iter().any(|host| host.ports.sentinel_replica != 0)
     {

@@ -10,7 +10,7 @@ use std::path::Path;
 use toml::Spanned;
 
 /// Configuration keys that follow from the file, each with the keys that decide it.
-const DERIVED: [(&str, &str); 14] = [
+const DERIVED: [(&str, &str); 15] = [
     ("name", "host.name"),
     ("cluster", "host.cluster"),
     ("cluster_name", "cluster.name"),
@@ -22,6 +22,7 @@ const DERIVED: [(&str, &str); 14] = [
     ("replica_port", "deploy.ports.replica"),
     ("sentinel_port", "deploy.ports.sentinel"),
     ("sentinel_replica_port", "deploy.ports.sentinel_replica"),
+    ("forwarding_port", "deploy.ports.forwarding"),
     ("tls", "the CA in the output directory"),
     ("topology", "the topology file itself"),
     ("requirepass", "deploy.password_file"),
@@ -160,8 +161,9 @@ impl Checker<'_> {
                 );
                 continue;
             };
-            let is_off = matches!(key.as_str(), "replica" | "sentinel" | "sentinel_replica")
-                && *number.get_ref() == 0;
+            let is_off =
+                matches!(key.as_str(), "replica" | "sentinel" | "sentinel_replica" | "forwarding")
+                    && *number.get_ref() == 0;
             // The services have no capabilities, so they cannot bind a privileged port.
             let range = (if is_off { 0 } else { 1024 }, u16::MAX);
             if let Some(number) = self.number(&format!("port {key}"), Some(number), range) {
