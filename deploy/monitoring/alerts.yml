@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.cluster }} sees no home that accepts writes."
           runbook: docs/operate/alerts.md#flotillawritesstopped
+      - alert: FlotillaForwardingFails
+        expr: sum by (cluster) (rate(flotilla_forwarding_writes_total{outcome!="done"}[2m])) > 0
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes that cluster {{ $labels.cluster }} forwards to a home keep failing."
+          runbook: docs/operate/alerts.md#flotillaforwardingfails
       - alert: FlotillaOneCopyLeft
         expr: max by (cluster) (flotilla_pd_crisis_namespaces{kind="one-copy"}) > 0
         for: 2m

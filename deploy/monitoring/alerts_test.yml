@@ -519,3 +519,23 @@ tests:
               summary: "Cluster a has seen an automatic failover."
               runbook: docs/operate/alerts.md#flotillafailedover
       - {eval_time: 35m, alertname: FlotillaFailedOver, exp_alerts: []}
+  - interval: 15s
+    input_series:
+      - series: 'flotilla_forwarding_writes_total{cluster="a",outcome="done"}'
+        values: '0+100x120'
+      # One burst, as in a failover, and later ten minutes of failures.
+      - series: 'flotilla_forwarding_writes_total{cluster="a",outcome="unknown"}'
+        values: '0x19 50x100'
+      - series: 'flotilla_forwarding_writes_total{cluster="a",outcome="not_applied"}'
+        values: '0x59 0+1x40 40x20'
+    alert_rule_test:
+      - {eval_time: 6m, alertname: FlotillaForwardingFails, exp_alerts: []}
+      - {eval_time: 8m, alertname: FlotillaForwardingFails, exp_alerts: []}
+      - eval_time: 20m
+        alertname: FlotillaForwardingFails
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a}
+            exp_annotations:
+              summary: "Writes that cluster a forwards to a home keep failing."
+              runbook: docs/operate/alerts.md#flotillaforwardingfails
+      - {eval_time: 28m, alertname: FlotillaForwardingFails, exp_alerts: []}

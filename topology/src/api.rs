@@ -8,6 +8,7 @@ mod archives;
 mod beside_options;
 mod calls;
 mod checkpoints;
+mod forwarding;
 mod health;
 mod homes;
 mod levels;
@@ -32,6 +33,7 @@ pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
 pub use checkpoints::{
     FormerGroups, KeptGroup, NodeCheckpoint, RewindCheckpoint, RewindStart, RewoundNamespace,
 };
+pub use forwarding::{ForwardingFault, ForwardingReport};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,
 };

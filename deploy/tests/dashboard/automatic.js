@@ -2,10 +2,26 @@
 
 const assert = require("node:assert/strict");
 const {
-  PHONE, answer, assertFitsWidth, demo, eventually, flotilla, screenshot, set, shows, test,
+  PHONE, answer, assertFitsWidth, chart, cluster, demo, eventually, flotilla, legend, screenshot,
+  set, shows, test,
 } = require("./browser.js");
 
 const DAY_MS = 86400000;
+
+/** Only the region whose clients use the forwarding port gets its charts. */
+async function forwardWrites(page) {
+  const [east, west] = [cluster(page, "east"), cluster(page, "west")];
+  assert.equal(await chart(east, "Forward").count(), 0);
+  for (const title of ["Forwarded writes", "Forwarding latency"]) {
+    await eventually(async () => {
+      await set("east", "forwarded", "to west", "forwarding");
+      assert.equal(await chart(east, title).count(), 1);
+      assert.ok((await legend(chart(east, title))).value > 0, title);
+    });
+  }
+  await shows(chart(east, "Forwarded writes"), /Failed ?0\/s/);
+  assert.equal(await chart(west, "Forward").count(), 0);
+}
 
 async function afterTakeover(page, killedAt) {
   const tookOver = /^east took over default from west at .*?([\d:]{8}), and accepts its writes/;
@@ -47,6 +63,7 @@ test(async (open) => {
   await shows(card, /Loss limit 0 writes replies wait for 1 region/);
   await shows(answer(page, "Writes"), /^Writes to default go to west/);
   await shows(page.locator(".stake").nth(1), /No writes at stake .*once two regions have them/);
+  await forwardWrites(page);
   await screenshot(page, "automatic-ready");
 
   await demo("kill", "witness");

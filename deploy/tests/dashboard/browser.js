@@ -25,8 +25,8 @@ const run = promisify(execFile);
 const flotilla = (...words) => run(FLOTILLA_BIN, [...words, "--state", FLOTILLA_STATE]);
 const demo = (...words) => run(FLOTILLA_BIN, ["demo-ctl", "--state", FLOTILLA_STATE, ...words]);
 
-async function set(cluster, key, value) {
-  const [host, port] = clusters.find(({ name }) => name === cluster).nodes[0].resp.split(":");
+async function set(cluster, key, value, listener = "resp") {
+  const [host, port] = clusters.find(({ name }) => name === cluster).nodes[0][listener].split(":");
   const running = run("redis-cli", ["-h", host, "-p", port, "-x", "SET", key]);
   running.child.stdin.end(value);
   assert.equal((await running).stdout.trim(), "OK");

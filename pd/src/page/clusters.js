@@ -120,6 +120,8 @@ function charts(name, frame) {
   /** @type {(label: string, series: string, color?: string) => import("./chart.js").Line} */
   const line = (label, series, color = "one") =>
     ({ label, color, values: frame.values(name, series) });
+  const forwarded = line("Done", "forwarding_done_per_second");
+  const hasForwarded = forwarded.values.some((value) => value !== null);
   return make("div", { class: "charts" },
     chart({
       ...common, title: "Commands", format: perSecond(number),
@@ -136,6 +138,14 @@ function charts(name, frame) {
     chart({
       ...common, title: "Disk free", format: bytes,
       lines: [line("Fullest node", "disk_free_bytes")],
+    }),
+    hasForwarded && chart({
+      ...common, title: "Forwarded writes", format: perSecond(number),
+      lines: [forwarded, line("Failed", "forwarding_failed_per_second", "three")],
+    }),
+    hasForwarded && chart({
+      ...common, title: "Forwarding latency", format: seconds, least: 0.004, empty: "No writes",
+      lines: [line("p99", "forwarding_p99_seconds"), line("p50", "forwarding_p50_seconds", "two")],
     }));
 }
 

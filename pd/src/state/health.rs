@@ -3,11 +3,13 @@
 //!
 //! Submodules: replica lag (`replicas`), replication lag of links (`lag`), safe times
 //! (`safe_time`), disk space (`disks`), standby PDs (`pds`), the progress of replicas that catch up
-//! (`copies`), long scripts (`scripts`), and groups that should be split (`large_groups`).
+//! (`copies`), long scripts (`scripts`), forwarded writes (`forwarding`), and groups that should be
+//! split (`large_groups`).
 
 mod archives;
 mod copies;
 mod disks;
+mod forwarding;
 mod lag;
 mod large_groups;
 mod pds;

@@ -457,6 +457,8 @@ impl State {
             facts.stalled.extend(is_stalled.then_some(group));
         }
         facts.staging_problems = problems.of_staging;
+        facts.forwarding = self.forwarding_reports();
+        facts.forwarding_problems = problems.of_forwarding;
         facts.first_local_problem = problems.first_local;
         (facts.region_problems, facts.member_problems) = (problems.of_regions, problems.of_members);
         let mut health = self.health();

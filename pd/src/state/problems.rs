@@ -22,7 +22,7 @@ const NAMED_MAX: usize = 8;
 /// How the lines about link states begin. Their first `": "` follows the name of the peer.
 const LINK_PREFIX: &str = "link to cluster ";
 
-/// What a check is about. A switchover ignores the last three kinds.
+/// What a check is about. A switchover ignores the last four kinds.
 enum Topic {
     Local,
     /// What a cluster also reports while its members start.
@@ -32,6 +32,8 @@ enum Topic {
     Data,
     /// The groups of a split that serve no client. No recovery waits for them either.
     Staging,
+    /// Forwarded writes. A move of the home may be their remedy, so no recovery waits for them.
+    Forwarding,
 }
 
 type Check = fn(&State, &mut Vec<String>);
@@ -70,6 +72,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, |state, lines| lines.extend(state.users_problem())),
     (Topic::Local, |state, lines| lines.extend_from_slice(&state.live.definitions.problems)),
     (Topic::Local, State::certificate_problems),
+    (Topic::Forwarding, State::forwarding_problems),
     (Topic::Staging, |state, lines| state.leader_problems(lines, true)),
     (Topic::Staging, |state, lines| state.replica_problems(lines, true)),
     (Topic::Staging, |state, lines| state.split_problems(lines, true)),
@@ -80,12 +83,15 @@ pub(super) struct Problems {
     pub lines: Vec<String>,
     /// The index of the first line that blocks a switchover.
     pub first_local: Option<usize>,
-    /// The indexes of the lines with [`Topic::Links`] or [`Topic::Regions`].
+    /// The indexes of the lines with [`Topic::Links`], [`Topic::Regions`] or
+    /// [`Topic::Forwarding`].
     pub of_regions: Vec<usize>,
     /// The indexes of the lines with [`Topic::Members`].
     pub of_members: Vec<usize>,
     /// The indexes of the lines with [`Topic::Staging`].
     pub of_staging: Vec<usize>,
+    /// The indexes of the lines with [`Topic::Forwarding`].
+    pub of_forwarding: Vec<usize>,
 }
 
 impl State {
@@ -95,7 +101,7 @@ impl State {
             // Every other problem would be out of date.
             return Problems { lines: vec![reason], first_local: Some(0), ..Problems::default() };
         }
-        let (mut lines, mut first_local) = (Vec::new(), None);
+        let (mut lines, mut first_local, mut of_forwarding) = (Vec::new(), None, Vec::new());
         let (mut of_regions, mut of_members, mut of_staging) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, check) in CHECKS {
             let start = lines.len();
@@ -105,9 +111,13 @@ impl State {
                 Topic::Links | Topic::Regions => of_regions.extend(shown),
                 Topic::Members => of_members.extend(shown),
                 Topic::Staging => of_staging.extend(shown),
+                Topic::Forwarding => {
+                    of_regions.extend(shown.clone());
+                    of_forwarding.extend(shown);
+                }
                 Topic::Local | Topic::Data => {}
             }
-            if !matches!(topic, Topic::Regions | Topic::Data | Topic::Staging)
+            if !matches!(topic, Topic::Regions | Topic::Data | Topic::Staging | Topic::Forwarding)
                 && lines.len() > start
             {
                 first_local.get_or_insert(start.min(PROBLEMS_MAX));
@@ -118,7 +128,7 @@ impl State {
             lines.truncate(PROBLEMS_MAX);
             lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
-        Problems { lines, first_local, of_regions, of_members, of_staging }
+        Problems { lines, first_local, of_regions, of_members, of_staging, of_forwarding }
     }
 
     fn bootstrap_problems(&self, lines: &mut Vec<String>) {

@@ -144,14 +144,18 @@ impl Recorder {
         let (mut sampler, mut watcher) = (Sampler::default(), Watcher::default());
         loop {
             sleep_until_in_second(SAMPLE_AT_MS).await;
-            let mut status = match self.driver.ask(PdRequest::Status).await.map(|it| it.answer) {
-                Some(PdResponse::Status { status }) => status,
-                Some(PdResponse::NotLeader { .. }) => return,
+            let Some(response) = self.driver.ask(PdRequest::Status).await else { continue };
+            let mut status = match response.answer {
+                PdResponse::Status { status } => status,
+                PdResponse::NotLeader { .. } => return,
                 _ => continue,
             };
             self.versions.add_to(&mut status);
             let now_ms = clock::wall_ms();
-            let (at, row) = (now_ms / 1000, sampler.sample(&status, now_ms));
+            let (at, mut row) = (now_ms / 1000, sampler.sample(&status, now_ms));
+            if let Some(facts) = &response.facts {
+                sample::forwarding_values(&mut row, &facts.forwarding);
+            }
             let facts = events::facts(&status, &self.unreachable.lock(), self.rpo_seconds);
             let chunk =
                 Chunk::of_sample(&status.map.name, at, &row, watcher.observe(pd, facts, at));

@@ -7,7 +7,9 @@
 //! KB of memory, and a cluster has about 12, plus those of each peer.
 
 use super::table::Row;
-use flotilla_topology::api::{ClusterStatus, LagStages, Latency, LinkState, NodeUsage, PeerLink};
+use flotilla_topology::api::{
+    ClusterStatus, ForwardingReport, LagStages, Latency, LinkState, NodeUsage, PeerLink,
+};
 use flotilla_topology::ids::ClusterId;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -110,6 +112,20 @@ fn cluster_values(row: &mut Row, nodes: &BTreeMap<String, NodeUsage>) {
     put(row, "replica_lag_seconds", nodes().map(|it| it.replica_lag_seconds).reduce(f64::max));
     let free = nodes().filter_map(|node| Some(node.disk?.free_bytes)).min();
     put(row, "disk_free_bytes", free.map(|bytes| bytes as f64));
+}
+
+/// Adds nothing unless some node's forwarding port is in use.
+pub(super) fn forwarding_values(row: &mut Row, nodes: &BTreeMap<String, ForwardingReport>) {
+    let sum = |rate: fn(&ForwardingReport) -> u64| {
+        nodes.values().map(|node| rate(node) as f64).reduce(|a, b| a + b)
+    };
+    let slowest = |micros: fn(&ForwardingReport) -> Option<u64>| {
+        nodes.values().filter_map(micros).max().map(|it| it as f64 / 1e6)
+    };
+    put(row, "forwarding_done_per_second", sum(|it| it.done_per_second));
+    put(row, "forwarding_failed_per_second", sum(|it| it.failed_per_second));
+    put(row, "forwarding_p50_seconds", slowest(|it| it.p50_micros));
+    put(row, "forwarding_p99_seconds", slowest(|it| it.p99_micros));
 }
 
 fn link_values(link: &PeerLink<'_>) -> [(&'static str, Option<f64>); 8] {

@@ -1,7 +1,7 @@
 use super::events::{Event, Severity, Watcher, facts};
 use super::exchange::{Follower, Pulled, respond};
 use super::journal::{FILE, Journal};
-use super::sample::Sampler;
+use super::sample::{Sampler, forwarding_values};
 use super::table::SERIES_MAX;
 use super::track::{Chunk, EVENTS_KEPT, MINUTES_KEPT, SECONDS_KEPT, Track};
 use super::{Row, Tracks, Window};
@@ -198,6 +198,20 @@ fn estimates_exist_only_while_a_link_gains_or_ages() {
     assert_eq!(estimates(1, LinkState::CatchingUp, 1000), [None, None]);
     assert_eq!(estimates(2, LinkState::CatchingUp, 1100), [None, None], "it is not gaining");
     assert_eq!(estimates(3, LinkState::Live, 800), [Some(8.0), None]);
+}
+
+#[test]
+fn forwarded_writes_add_up_and_have_the_latency_of_the_slowest_node() {
+    let mut row = Row::new();
+    forwarding_values(&mut row, &Default::default());
+    assert!(row.is_empty());
+    let nodes = serde_json::json!({
+        "n1": {"done_per_second": 5, "p50_micros": 250_000, "p99_micros": 500_000},
+        "n2": {"done_per_second": 2, "failed_per_second": 1, "p50_micros": 9, "p99_micros": 9},
+        "n3": {},
+    });
+    forwarding_values(&mut row, &serde_json::from_value(nodes).unwrap());
+    assert_eq!(Vec::from_iter(row.into_values()), [7.0, 1.0, 0.25, 0.5]);
 }
 
 #[test]

@@ -54,6 +54,9 @@ pub struct NodeLoad {
     /// Its recent requests that mix slots; `None` from releases before 0.5.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mixed_slots: Option<super::MixedSlots>,
+    /// Its forwarded writes; `None` unless it has forwarded any lately.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forwarding: Option<Box<super::ForwardingReport>>,
 }
 
 /// A script that has run for a second or more. Its group takes no other write meanwhile.

@@ -108,6 +108,13 @@ pub struct Facts {
     /// The groups that splits have replaced in namespaces with a home, oldest first for each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub former_groups: Vec<super::FormerGroups>,
+    /// The forwarded writes of each live node that has forwarded any lately, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub forwarding: BTreeMap<String, super::ForwardingReport>,
+    /// The indexes of the problems about forwarded writes. They are among `region_problems` too,
+    /// and delay no switchover or recovery.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub forwarding_problems: Vec<usize>,
 }
 
 /// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.

@@ -105,7 +105,8 @@ impl Advice {
     fn of_cluster(status: &Status) -> Option<(Advice, String)> {
         let name = &status.map.name;
         let mut problems = status.problems.iter().enumerate();
-        let first = problems.find(|(index, _)| !status.facts.staging_problems.contains(index));
+        let ignored = [&status.facts.staging_problems, &status.facts.forwarding_problems];
+        let first = problems.find(|(index, _)| !ignored.iter().any(|it| it.contains(index)));
         let Some((_, first)) = first else {
             let is_syncing = status.links.iter().any(|link| link.state == LinkState::Merging);
             return is_syncing.then(|| (Advice::Wait, format!("`{name}` is sending a full sync")));

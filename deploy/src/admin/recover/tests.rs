@@ -152,6 +152,9 @@ fn regions_without_a_crisis_are_not_always_healthy() {
     east.links.clear();
     east.problems.push("a replica lags".into());
     assert_eq!(of(&east, &[]), Advice::Wait);
+    let mut only_forwarding = Status::from(east.clone());
+    only_forwarding.facts.forwarding_problems.push(0);
+    assert_eq!(Advice::of(&[only_forwarding], &[]).0, Advice::Healthy);
     east.map.peers.push(PeerCluster { id: ClusterId(2), paused: true, ..Default::default() });
     assert_eq!(of(&east, &[]), Advice::Stop(Obstacle::Paused));
     let dead = MemberHealth {

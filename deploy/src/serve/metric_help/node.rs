@@ -14,8 +14,8 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
     gauge(
         "flotilla_clients",
         "`door`: `plain`, `cluster`",
-        "Open client connections, by port. `plain` includes `sentinel_port` and \
-         `sentinel_replica_port`.",
+        "Open client connections, by port. `plain` includes `forwarding_port`, `sentinel_port` \
+         and `sentinel_replica_port`.",
     ),
     gauge("flotilla_clients_waiting", "", "Clients blocked in a command such as `BLPOP`."),
     counter("flotilla_clients_accepted_total", "", "Connections accepted."),
@@ -98,6 +98,23 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
          linked cluster only applies them.",
     ),
     counter("flotilla_forwarded_total", "", "Requests forwarded to a leader on another node."),
+    counter(
+        "flotilla_forwarding_writes_total",
+        "`outcome`: `done`, `unknown`, `not_applied`",
+        "Writes on `forwarding_port` whose home was another cluster. `done` means that the client \
+         got the home's reply, which may be an error.",
+    ),
+    histogram(
+        "flotilla_forwarding_seconds",
+        "",
+        "Time that a request with such writes took, including retries and the wait for them to \
+         arrive locally.",
+    ),
+    counter(
+        "flotilla_forwarding_accepted_total",
+        "",
+        "Writes that this node accepted from the forwarding ports of other clusters.",
+    ),
     counter("flotilla_unknown_outcomes_total", "", "Writes answered with `-UNKNOWN`."),
     counter("flotilla_leased_reads_total", "", "Reads served under a follower read lease."),
     counter(

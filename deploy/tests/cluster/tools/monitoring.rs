@@ -1,6 +1,9 @@
 //! The metrics, alert rules and Grafana dashboard, checked with a real Prometheus.
 
-use crate::harness::{Demo, Process, busy, eventually, free_ports, http_get, metric, output_text};
+use crate::harness::{
+    Demo, Process, Redis, busy, ensure, eventually, free_ports, http_get, metric, output_text,
+    select,
+};
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
@@ -97,9 +100,17 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     let _machine = busy();
     let demo = Demo::start(&["--load", "--rtt", "10ms"]);
     let prometheus = Prometheus::scraping(&demo);
+    demo.does_when_possible(&["namespace", "create", "jobs", "--home=west", "--all-clusters"]);
+    let mut forwarding = select(Redis::new(&demo.address("east", 0, "forwarding")), "jobs");
+    let mut forward = || eventually("a forwarded write", || forwarding.try_call(&["INCR", "n"]));
+    forward();
+    prometheus.finds(r#"flotilla_forwarding_seconds_count{cluster="east"} > 0"#);
+    prometheus.finds(r#"flotilla_forwarding_accepted_total{cluster="west"} > 0"#);
     let dashboard: Json = serde_json::from_str(&read("monitoring/grafana.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     for panel in panels.filter(|panel| panel["type"] != "row") {
+        // A quantile needs a recent increase.
+        forward();
         for target in panel["targets"].as_array().expect("a panel has queries") {
             let query = target["expr"].as_str().unwrap();
             prometheus.finds(&query.replace("$cluster", "east").replace("$__rate_interval", "1m"));
@@ -124,5 +135,27 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
         let is_known = |line: &str| line.starts_with("flotilla_clock_ahead_ms metric names");
         assert!(findings.lines().all(is_known), "{address}: {findings}");
     }
+    demo.stop();
+}
+
+#[test]
+fn status_names_the_cause_of_failing_forwarded_writes_and_a_switchover_ends_them() {
+    const PROBLEM: &str = "forwarded writes to namespace `default` keep failing";
+    let _machine = busy();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
+    demo.moves_home(&["namespace", "home", "default", "west"]);
+    demo.restart_with("west-n1", |config| assert!(config.remove("forwarding_port").is_some()));
+    demo.wait_healthy();
+    let mut client = Redis::new(&demo.address("east", 0, "forwarding"));
+    eventually("the status has the problem and its cause", || {
+        client.try_call(&["SET", "k", "v"]).unwrap_err();
+        let lines = demo.status_of("east").problems;
+        ensure(lines.iter().any(|it| it.contains(PROBLEM) && it.contains("forwarding_port")), lines)
+    });
+    get(&demo.address("east", 0, "http"), "/ready").unwrap();
+
+    demo.does(&["switchover", "--to", "east"]);
+    client.becomes(&["SET", "k", "v"], "OK");
+    demo.status_omits(PROBLEM);
     demo.stop();
 }

@@ -1,5 +1,5 @@
 //! Measures the size and load of each replica, and the spare disk space, for PD's placement.
-//! Long scripts and snapshots are reported with them, for PD's status.
+//! Long scripts, snapshots and forwarded writes are reported with them, for PD's status.
 
 use super::mixed_slots::Window;
 use crate::process::disk::Disk;
@@ -74,11 +74,13 @@ impl Meters {
             meter.observe(group.commands_served(), bytes, now - self.sampled);
             self.replicas.insert(key, meter);
         }
+        let forwarding = keeper.routes.forwarding.stats.sample(now - self.sampled, now);
         self.sampled = now;
         let groups = self.replicas.iter().map(|((id, _), meter)| meter.load(*id)).collect();
         // After the sizes, so that the free space accounts for all that they include.
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
         load.disk = self.disk.report(keeper);
+        load.forwarding = forwarding.map(Box::new);
         load.warming_up = now < self.started + WARM_UP;
         load.mixed_slots = Some(self.mixed_slots.sample(&keeper.routes, now - self.started));
         for group in keeper.routes.groups().iter().filter(|group| keeper.routes.is_syncing(group)) {

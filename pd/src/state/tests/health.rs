@@ -3,7 +3,9 @@
 use super::*;
 use crate::state::schedule::reachable_leaders::{CONFIRM_MS, HOLD_MS};
 use crate::state::schedule::stuck::STUCK_MS;
-use flotilla_topology::api::{LogLag, LongScript, NodeLoad, NodeReport, Transfer, TransferKind};
+use flotilla_topology::api::{
+    ForwardingFault, LogLag, LongScript, NodeLoad, NodeReport, Transfer, TransferKind,
+};
 use flotilla_topology::ids::Role;
 use std::time::Duration;
 
@@ -215,6 +217,25 @@ fn a_long_script_that_delays_no_acknowledgement_is_a_notice() {
         assert_eq!(cluster.problems(), "");
         assert!(cluster.world.state.health().notices.concat().contains("`SCRIPT KILL`"));
     }
+}
+
+#[test]
+fn failing_forwarded_writes_are_one_problem_that_blocks_no_switchover() {
+    let (mut cluster, mut load) = (Cluster::new(false), NodeLoad::default());
+    let (known, deleted) =
+        (cluster.world.group(GroupId(1)).namespace, flotilla_topology::ids::NamespaceId(999));
+    let faults = [known, deleted].map(|id| ForwardingFault::new(id, "no link".into()));
+    load.forwarding.get_or_insert_default().faults.extend(faults);
+    cluster.loads = [Some(load.clone()), Some(load), None];
+    cluster.pass(500);
+    cluster.shows("namespace `default` keep failing or waiting at `n1`, `n2`: no link;");
+    let facts = cluster.world.state.status().facts;
+    assert_eq!((facts.first_local_problem, facts.forwarding.len()), (None, 2));
+    assert_eq!((facts.region_problems, facts.forwarding_problems), (vec![0], vec![0]));
+
+    cluster.loads.fill(Some(NodeLoad::default()));
+    cluster.pass(500);
+    assert_eq!(cluster.problems(), "");
 }
 
 #[test]

@@ -1,0 +1,37 @@
+//! Reports the writes that nodes forward to homes in other clusters.
+
+use crate::state::State;
+use flotilla_topology::api::ForwardingReport;
+use flotilla_topology::ids::NamespaceId;
+use std::collections::BTreeMap;
+
+impl State {
+    /// The reports of the live nodes whose forwarding port is in use, with their names.
+    pub(in crate::state) fn forwarding_reports(&self) -> BTreeMap<String, ForwardingReport> {
+        let loads = self.live_loads();
+        loads
+            .filter_map(|(node, it)| Some((node.clone(), it.forwarding.as_deref()?.clone())))
+            .collect()
+    }
+
+    /// One line for each namespace, with the cause that the first of its nodes reports.
+    pub(in crate::state) fn forwarding_problems(&self, lines: &mut Vec<String>) {
+        let mut faults: BTreeMap<NamespaceId, (String, Vec<String>)> = BTreeMap::new();
+        for (node, report) in self.forwarding_reports() {
+            for fault in report.faults {
+                let (_, nodes) =
+                    faults.entry(fault.namespace).or_insert((fault.reason, Vec::new()));
+                nodes.push(node.clone());
+            }
+        }
+        for (id, (reason, nodes)) in faults {
+            let Some(namespace) = self.map.namespace(id) else { continue };
+            lines.push(format!(
+                "forwarded writes to namespace `{}` keep failing or waiting at `{}`: {reason}; \
+                 check the home and the link to it",
+                namespace.spec.name,
+                nodes.join("`, `")
+            ));
+        }
+    }
+}
