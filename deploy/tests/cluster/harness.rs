@@ -48,5 +48,5 @@ pub use process::{Process, peak_mib, proc_number, runs, signal};
 pub use redis_server::RedisServer;
 pub use retries::LEVEL_UNKNOWN;
 pub use server::{Server, client};
-pub use tools::{binary, flotilla, json, output_text, refused, succeeds};
+pub use tools::{binary, flotilla, json, output_text, redis_cli, refused, succeeds};
 pub use wait::{TIMEOUT, ensure, eventually, moment};

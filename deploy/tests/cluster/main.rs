@@ -5,6 +5,7 @@
 //! marked as ignored, and `make test-slow` runs them.
 
 mod failover;
+mod forwarding;
 mod growth;
 mod harness;
 mod install;

@@ -54,3 +54,11 @@ pub fn refused(output: Output, why: &str) {
     let text = output_text(&output);
     assert!(matches!(output.status.code(), Some(1 | 2)) && text.contains(why), "{why}: {text}");
 }
+
+/// What `redis-cli` prints for a command to a local port.
+pub fn redis_cli(port: u16, options: &[&str], command: &str) -> String {
+    let mut cli = Command::new("redis-cli");
+    cli.args(["-p", &port.to_string(), "--no-auth-warning"]).args(options).args(command.split(' '));
+    let output = cli.output().expect("redis-cli runs");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned()
+}

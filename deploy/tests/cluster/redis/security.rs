@@ -2,20 +2,13 @@
 
 use crate::harness::{
     Connection, Demo, Node, Process, Redis, eventually, flotilla, free_ports, libraries, light,
-    output_text, succeeds, words,
+    output_text, redis_cli, succeeds, words,
 };
 use std::path::Path;
 use std::process::Command;
 
 /// The SHA-256 hash of the password `abc`.
 const HASH: &str = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-
-fn redis_cli(port: u16, options: &[&str], command: &str) -> String {
-    let mut cli = Command::new("redis-cli");
-    cli.args(["-p", &port.to_string(), "--no-auth-warning"]).args(options).args(command.split(' '));
-    let output = cli.output().expect("redis-cli runs");
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).trim().to_owned()
-}
 
 #[test]
 fn a_standalone_node_serves_tls_and_keeps_its_users() {
