@@ -8,6 +8,7 @@ use crate::wire::{Batch, Hello, Message, PeerHomes};
 use bytes::Bytes;
 use flotilla_base::fuzz::{self, Target};
 use flotilla_group::fuzz::sample::{self, AT, FENCE, GROUP, ORIGIN, SLOT};
+use flotilla_group::messages::relay::Relayed;
 use flotilla_group::messages::sync::RemoteEffect;
 use flotilla_group::sync::full::compare::{Different, KeyState, RangeDigest, RangeKeys, Wanted};
 use flotilla_group::sync::home::peer_nodes::ClientNode;
@@ -34,6 +35,7 @@ pub fn fuzzer() -> Result<Fuzzer, Finding> {
 /// Like [`fuzzer`], with additional targets from crates that the syncer does not use.
 pub fn fuzzer_with(more: Vec<Target>) -> Result<Fuzzer, Finding> {
     let mut all = vec![messages(), batches(), packed_batches(), full_syncs(), changes(), audits()];
+    all.push(relays());
     all.extend(more);
     all.extend(flotilla_group::fuzz::targets());
     Fuzzer::new(all)
@@ -188,6 +190,18 @@ fn changes() -> Target {
         FullSyncMessage::Page(Some(page)),
     ];
     target("changes message", all.map(Message::FullSync).into())
+}
+
+fn relays() -> Target {
+    let all = vec![
+        Message::Relay("ab".into()),
+        Message::Relayed(Relayed::Answered("ab".into())),
+        Message::Relayed(Relayed::Unavailable("no".into())),
+        Message::Relayed(Relayed::Refused("no".into())),
+        Message::Relayed(Relayed::Unknown("no".into())),
+        Message::Drain,
+    ];
+    target("relay message", all)
 }
 
 fn audits() -> Target {

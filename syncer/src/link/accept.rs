@@ -3,23 +3,27 @@
 
 use super::dial::check_hello;
 use super::handshake_limit::{Admission, Handshake, HandshakeLimiter};
-use super::stream::Wire;
-use super::{CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, peer_of};
-use crate::wire::MESH_APPLIED_VERSION;
+use super::reassembly::OrderedStream;
+use super::relay::{AnswerWindow, AskedRelay, RELAY_STREAMS, UNREAD};
+use super::stream::{Head, Wire};
+use super::{
+    CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, STREAMS_MAX, peer_of,
+};
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
 use crate::wire::{
     HISTORY_VERSION, HOMES_VERSION, Hello, LEVEL_VERSION, Message, PeerHomes, Shape,
 };
+use crate::wire::{KIND_RELAY, MESH_APPLIED_VERSION, RELAY_VERSION};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::api::View;
 use flotilla_topology::ids::{ClusterId, GroupId, Identity, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
-use quinn::{Connection, Endpoint, Incoming};
+use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 /// A remote group's stream that has been opened but not answered yet.
@@ -74,6 +78,12 @@ pub trait Host: Send + Sync + 'static {
     fn histories(&self, asked: AskedHistories);
     /// Takes a request for marks; must not block.
     fn marks(&self, _asked: AskedMarks) {}
+    /// Takes a forwarded request; must not block.
+    fn relays(&self, _asked: AskedRelay) {}
+    /// Changes when the process begins to stop. A link drops it once its peer awaits no answers.
+    fn stopping(&self) -> Option<watch::Receiver<bool>> {
+        None
+    }
 }
 
 /// Accepts until the endpoint is closed.
@@ -152,6 +162,12 @@ async fn serve(
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
     tracing::info!(%peer, at = %connection.remote_address(), "accepted a link");
     let mut reported_applied = 0;
+    let (window, mut stopping) = (AnswerWindow::default(), None);
+    if theirs.newest >= RELAY_VERSION {
+        // Credits take memory, so only an admitted peer gets these.
+        connection.set_max_concurrent_bi_streams((STREAMS_MAX + RELAY_STREAMS).into());
+        stopping = host.stopping();
+    }
     loop {
         tokio::select! {
             message = control.next() => match message? {
@@ -176,6 +192,7 @@ async fn serve(
                     let level = if reads_level { host.level() } else { FormatLevel::ONE };
                     control.send(Message::Pong { sent_ms, wall_ms, knows, mesh, level });
                 }
+                Message::Drain => stopping = None,
                 Message::AskHomes => {
                     if let Some(homes) = host.homes(peer.cluster) {
                         control.send(Message::Homes(homes));
@@ -185,15 +202,20 @@ async fn serve(
                     return Err(LinkError::Protocol(format!("unexpected message: {other:?}")));
                 }
             },
+            Some(()) = begins_to_stop(&mut stopping) => control.send(Message::Drain),
             stream = connection.accept_bi() => {
-                let (send, receive) = stream.map_err(LinkError::lost)?;
-                let wire = Wire::accept(send, receive, theirs.newest >= HISTORY_VERSION);
+                let stream = stream.map_err(LinkError::lost)?;
+                let (from, connection, host) = (peer.clone(), connection.clone(), host.clone());
+                let (version, window) = (theirs.newest, window.clone());
                 // In a task of its own: a lost packet of one stream must not hold up the others.
-                let task = dispatch(wire, origin, peer.clone(), connection.clone(), host.clone());
-                tokio::spawn(task);
+                tokio::spawn(dispatch(stream, version, window, origin, from, connection, host));
             }
         }
     }
+}
+
+async fn begins_to_stop(stopping: &mut Option<watch::Receiver<bool>>) -> Option<()> {
+    stopping.as_mut()?.changed().await.ok()
 }
 
 async fn exchange_hellos(
@@ -226,12 +248,21 @@ async fn exchange_hellos(
 
 /// Dispatches a stream by its first message, which the sender writes when it opens the stream.
 async fn dispatch(
-    mut wire: Wire,
+    (send, receive): (SendStream, RecvStream),
+    version: u8,
+    window: AnswerWindow,
     origin: Origin,
     from: Identity,
     connection: Connection,
     host: Arc<dyn Host>,
 ) {
+    let mut stream = OrderedStream::new(receive);
+    let head = timeout(HANDSHAKE_TIMEOUT, Head::peek(&mut stream)).await;
+    let Ok(Ok(Head { len, kind })) = head else { return stream.stop(UNREAD) };
+    if kind == KIND_RELAY {
+        return host.relays(AskedRelay { origin, len, send, stream, window });
+    }
+    let mut wire = Wire::accept(send, stream, version >= HISTORY_VERSION);
     match wire.next_unless_silent(HANDSHAKE_TIMEOUT).await {
         Ok(Message::Open { namespace, group, slots, shape }) => {
             host.opened(Opened { origin, from, namespace, group, slots, shape, wire });

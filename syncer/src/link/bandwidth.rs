@@ -7,6 +7,8 @@
 //! Acknowledgements, replies to a peer's full sync and control messages never wait, and are not
 //! counted. The cap is an average: a burst can hold 50 ms of it, up to 64 KiB for each group, and a
 //! whole sample. A link that waits for the cap is not stalled.
+//!
+//! Forwarded requests and their answers count too. All of them together take turns as one stream.
 
 use crate::wire::Message;
 use crate::wire::audit::AuditMessage;
@@ -29,6 +31,8 @@ pub struct Limiter {
     bytes_per_second: u64,
     schedule: Mutex<Schedule>,
     throttled_ms: metrics::Counter,
+    /// The bytes left of the last turn of forwarded requests and answers.
+    relay_credit: tokio::sync::Mutex<usize>,
 }
 
 struct Schedule {
@@ -48,12 +52,31 @@ impl Limiter {
             metrics::counter!("flotilla_link_throttled_milliseconds_total", "peer" => peer);
         let due = Instant::now();
         let schedule = Mutex::new(Schedule { due, throttled: Duration::ZERO, reached_until: due });
-        Arc::new(Limiter { bytes_per_second, schedule, throttled_ms })
+        let relay_credit = tokio::sync::Mutex::new(0);
+        Arc::new(Limiter { bytes_per_second, schedule, throttled_ms, relay_credit })
     }
 
     /// The cap in bytes per second, if a stream has lately waited for it.
     pub fn reached_cap(&self) -> Option<u64> {
         (Instant::now() < self.schedule.lock().reached_until).then_some(self.bytes_per_second)
+    }
+
+    /// Waits until a forwarded request or answer may send up to `wanted` bytes. Returns how many.
+    pub(super) async fn take_for_relay(&self, wanted: usize) -> usize {
+        let mut credit = self.relay_credit.lock().await;
+        let bytes = wanted.min(self.turn_bytes());
+        if *credit < bytes {
+            if let Some(due) = self.reserve(self.turn_bytes()) {
+                sleep_until(due).await;
+            }
+            *credit += self.turn_bytes();
+        }
+        *credit -= bytes;
+        bytes
+    }
+
+    fn turn_bytes(&self) -> usize {
+        (self.bytes_per_second / 1000).clamp(TURN_BYTES.0, TURN_BYTES.1) as usize
     }
 
     /// Reserves the next turn. Returns when it is due, unless that is now.
@@ -88,8 +111,7 @@ impl Share {
     pub(super) fn turn_bytes(&self, message: &Message, len: usize) -> Option<usize> {
         match message {
             Message::Batch(_) | Message::FullSync(States(_) | Keys(_) | Rows(_) | KeyRows(_)) => {
-                let millisecond = self.limiter.bytes_per_second / 1000;
-                Some(millisecond.clamp(TURN_BYTES.0, TURN_BYTES.1) as usize)
+                Some(self.limiter.turn_bytes())
             }
             // The peer awaits a sample with a deadline, which many turns would exceed.
             Message::Audit(AuditMessage::Sample { .. }) => Some(len),
@@ -134,6 +156,22 @@ mod tests {
         let (long, short) = tokio::join!(send(900), send(100));
         assert!((9940..9960).contains(&long) && (1850..2050).contains(&short), "{long} {short}");
         assert!((9000..9960).contains(&limiter.schedule.lock().throttled.as_millis()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn all_forwarded_requests_together_get_the_share_of_one_stream() {
+        let (limiter, began) = (Limiter::new("west", 102_400), Instant::now());
+        let share = Share::new(Arc::clone(&limiter));
+        let log = async {
+            for _ in 0..50 {
+                share.take_turn(1024).await;
+            }
+            began.elapsed().as_millis()
+        };
+        let requests = futures::future::join_all((0..1000).map(|_| limiter.take_for_relay(256)));
+        let (log, _) = tokio::join!(log, requests);
+        let all = began.elapsed().as_millis();
+        assert!((900..1100).contains(&log) && (2900..3100).contains(&all), "{log} {all}");
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use super::addresses::{endpoint_for, first_to_answer};
 use super::bandwidth::Limiter;
 use super::congestion::Meter;
+use super::relay::Load;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
 use super::{
@@ -36,6 +37,8 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 const PONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pings without an answer, above which no more are queued.
 const PINGS_UNANSWERED_MAX: u32 = 64;
+/// A link counts as silent after this fraction of its ping timeout: at least two missed pings.
+const SILENT_FRACTION: u32 = 3;
 /// How often the peer is asked for its assignments.
 const HOMES_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,9 +69,18 @@ pub struct Link {
     pub served: Served,
     /// The peer's bandwidth cap.
     pub limiter: Option<Arc<Limiter>>,
+    /// The forwarded requests in flight.
+    pub relays: Load,
+    /// The acknowledged bytes when the peer was last found silent.
+    silent_at: Mutex<Option<u64>>,
 }
 
 impl Link {
+    /// Whether the connection seems about to time out. The next acknowledged packet ends that.
+    pub fn is_silent(&self) -> bool {
+        *self.silent_at.lock() == Some(self.meter.acknowledged())
+    }
+
     /// The peer's format level, once it has answered a ping.
     pub fn known_level(&self) -> Option<FormatLevel> {
         let has_answered = self.knows.lock().is_some();
@@ -213,6 +225,8 @@ impl Dialer {
                 meter,
                 served,
                 limiter: self.limiter.clone(),
+                relays: Load::default(),
+                silent_at: Mutex::default(),
             }),
             control,
         ))
@@ -293,7 +307,12 @@ async fn keep(
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut heard, mut answered) = (Instant::now(), Instant::now());
     let (mut counted, mut unanswered) = ((0, 0), 0u32);
+    let mut is_draining = false;
     loop {
+        if is_draining && link.relays.requests() == 0 {
+            is_draining = false;
+            control.send(Message::Drain);
+        }
         tokio::select! {
             _ = ticks.tick() => {
                 // The path may be longer than the topology file says.
@@ -310,6 +329,9 @@ async fn keep(
                 }
                 if heard.elapsed() > limit {
                     return LinkError::Lost(format!("no answer to pings for {limit:?}"));
+                }
+                if heard.elapsed() > limit / SILENT_FRACTION {
+                    *link.silent_at.lock() = Some(counts.0);
                 }
                 if unanswered < PINGS_UNANSWERED_MAX {
                     unanswered += 1;
@@ -334,6 +356,10 @@ async fn keep(
                 Ok(Message::Homes(theirs)) => if let Some(take) = take_homes.take() {
                     take(theirs);
                 },
+                Ok(Message::Drain) => {
+                    link.relays.close();
+                    is_draining = true;
+                }
                 Ok(Message::MeshApplied { mesh }) => link.mesh_applied.store(mesh, Ordering::Relaxed),
                 Ok(Message::Refused { reason }) => return LinkError::Identity(reason),
                 Ok(other) => return LinkError::Protocol(format!("unexpected message: {other:?}")),

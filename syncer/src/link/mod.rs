@@ -21,6 +21,7 @@ mod handshake_limit;
 pub(crate) mod lag;
 pub mod progress;
 mod reassembly;
+pub mod relay;
 pub mod served;
 pub mod stream;
 pub mod transport;
@@ -53,6 +54,8 @@ pub const REDIAL_MAX: Duration = Duration::from_secs(1);
 pub const PING_INTERVAL: Duration = Duration::from_millis(250);
 /// Priority of the control stream; groups have 0.
 pub const CONTROL_PRIORITY: i32 = 10;
+/// Priority of forwarded requests and answers that yield to the groups.
+pub const RELAY_PRIORITY: i32 = -1;
 /// Priority of audit streams, which get only spare bandwidth.
 pub const AUDIT_PRIORITY: i32 = -10;
 /// Group streams that one connection may have open: a namespace has at most 1024 groups.

@@ -9,7 +9,7 @@
 
 use super::LinkError;
 use bytes::{Buf, Bytes};
-use quinn::RecvStream;
+use quinn::{RecvStream, VarInt};
 use std::collections::BTreeMap;
 
 /// The most memory that may wait behind a gap: twice what a group has in flight. Above it the
@@ -27,6 +27,25 @@ pub(super) struct OrderedStream {
 impl OrderedStream {
     pub fn new(stream: RecvStream) -> OrderedStream {
         OrderedStream { stream, pieces: Pieces::default() }
+    }
+
+    /// Fills `to`.
+    pub async fn read_exact(&mut self, to: &mut [u8]) -> Result<(), LinkError> {
+        let mut filled = 0;
+        while filled < to.len() {
+            filled += self.read(&mut to[filled..]).await?;
+        }
+        Ok(())
+    }
+
+    /// Puts back the bytes that were read last.
+    pub fn unread(&mut self, bytes: &[u8]) {
+        self.pieces.ready = [bytes, &self.pieces.ready[..]].concat().into();
+    }
+
+    /// Discards the rest of the stream, and tells its sender why.
+    pub fn stop(mut self, code: VarInt) {
+        let _ = self.stream.stop(code); // fails only once the stream is gone
     }
 
     /// Reads at least one byte into `to`, which must not be empty. The stream's end is an error.

@@ -54,6 +54,11 @@ impl Served {
         FullSyncGuard(self)
     }
 
+    /// Whether a full sync is running over the connection.
+    pub fn has_full_sync(&self) -> bool {
+        self.full_syncs.load(Ordering::Relaxed) > 0
+    }
+
     /// The minimum lifetime of the connection that replaces this one.
     pub fn next_kept_for(&self) -> Duration {
         match self.serves(Instant::now()) {
@@ -85,7 +90,7 @@ impl Served {
 
     fn is_switch_due(&self, now: Instant) -> bool {
         let long = now.saturating_duration_since(self.began) > self.kept_for;
-        !self.serves(now) || long && self.full_syncs.load(Ordering::Relaxed) == 0
+        !self.serves(now) || long && !self.has_full_sync()
     }
 }
 

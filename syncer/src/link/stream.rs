@@ -42,7 +42,7 @@ impl Wire {
         receive: RecvStream,
         sent: impl Fn(usize) + Send + 'static,
     ) -> Wire {
-        Wire::new(send, receive, sent, false, None)
+        Wire::new(send, OrderedStream::new(receive), sent, false, None)
     }
 
     /// Like [`Wire::start`], for a stream of batches. With `packs`, they share a compression
@@ -52,18 +52,18 @@ impl Wire {
         sent: impl Fn(usize) + Send + 'static,
         packs: bool,
     ) -> Wire {
-        Wire::new(send, receive, sent, false, packs.then(Packer::default))
+        Wire::new(send, OrderedStream::new(receive), sent, false, packs.then(Packer::default))
     }
 
     /// For a stream that the peer opened. With `reports`, slowly arriving frames are reported to
     /// the peer.
-    pub fn accept(send: SendStream, receive: RecvStream, reports: bool) -> Wire {
+    pub(super) fn accept(send: SendStream, receive: OrderedStream, reports: bool) -> Wire {
         Wire::new(send, receive, |_| {}, reports, None)
     }
 
     fn new(
         send: SendStream,
-        stream: RecvStream,
+        stream: OrderedStream,
         sent: impl Fn(usize) + Send + 'static,
         reports: bool,
         packer: Option<Packer>,
@@ -74,7 +74,7 @@ impl Wire {
         let writer = tokio::spawn(write_all(send, outgoing, sent, packer, Arc::clone(&share)))
             .abort_handle();
         let (bytes_read, reports) = (Arc::<AtomicU64>::default(), reports.then(|| queue.clone()));
-        let (stream, unpacker) = (OrderedStream::new(stream), Unpacker::default());
+        let unpacker = Unpacker::default();
         let reader = Reader { stream, bytes_read: Arc::clone(&bytes_read), reports, unpacker };
         let reader = tokio::spawn(reader.run(came)).abort_handle();
         Wire { queue, incoming, bytes_read, share, tasks: [writer, reader] }
@@ -177,6 +177,30 @@ async fn write_all(
     let _ = send.stopped().await;
 }
 
+/// The start of a frame, which its checksum has not confirmed yet.
+pub(super) struct Head {
+    pub len: usize,
+    pub kind: u8,
+}
+
+impl Head {
+    /// Waits for the start of the next frame, and leaves it in the stream.
+    pub async fn peek(stream: &mut OrderedStream) -> Result<Head, LinkError> {
+        let mut bytes = [0u8; 6];
+        stream.read_exact(&mut bytes).await?;
+        stream.unread(&bytes);
+        let [len @ .., _version, kind] = bytes;
+        Ok(Head { len: u32::from_be_bytes(len) as usize, kind })
+    }
+}
+
+/// Reads the only message of a stream, without the tasks of a [`Wire`].
+pub(super) async fn read_message(stream: OrderedStream) -> Result<Message, LinkError> {
+    let (bytes_read, unpacker) = Default::default();
+    let mut reader = Reader { stream, bytes_read, reports: None, unpacker };
+    reader.message().await
+}
+
 struct Reader {
     stream: OrderedStream,
     bytes_read: Arc<AtomicU64>,
@@ -202,10 +226,7 @@ impl Reader {
     /// Reads one frame. A length above the limit ends the stream before anything is allocated.
     async fn message(&mut self) -> Result<Message, LinkError> {
         let mut len = [0u8; 4];
-        let mut filled = 0;
-        while filled < len.len() {
-            filled += self.stream.read(&mut len[filled..]).await?;
-        }
+        self.stream.read_exact(&mut len).await?;
         let len = u32::from_be_bytes(len) as usize;
         if len > FRAME_BYTES_MAX {
             let what = format!("a frame of {len} bytes exceeds the limit of {FRAME_BYTES_MAX}");

@@ -42,6 +42,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, sleep_until};
 
 mod holds;
+mod relay;
 mod thin;
 mod unauthenticated;
 mod west;
@@ -155,11 +156,20 @@ struct Sink {
     /// If set, every cluster is refused with this reason.
     fenced: Mutex<Option<String>>,
     bytes: Arc<AtomicUsize>,
+    echo: Arc<relay::Echo>,
 }
 
 impl Host for Sink {
     fn hello(&self) -> Hello {
-        hello(WEST)
+        Hello { newest: self.echo.version.unwrap_or(LINK_VERSION), ..hello(WEST) }
+    }
+
+    fn relays(&self, asked: super::relay::AskedRelay) {
+        tokio::spawn(Arc::clone(&self.echo).serve(asked));
+    }
+
+    fn stopping(&self) -> Option<watch::Receiver<bool>> {
+        Some(self.echo.stopping.subscribe())
     }
 
     fn admits(&self, cluster: ClusterId) -> Result<(), String> {

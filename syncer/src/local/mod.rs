@@ -1,5 +1,6 @@
 //! The syncer's view of its own cluster: calls to group leaders, and the state of the peers.
 
+pub(crate) mod executors;
 pub(crate) mod leaders;
 pub(crate) mod mesh;
 pub(crate) mod splits;

@@ -3,6 +3,7 @@
 
 use super::Shared;
 use crate::link::accept::{AskedHistories, AskedMarks, Host, Opened, OpenedAudit, OpenedFullSync};
+use crate::link::relay::AskedRelay;
 use crate::local::mesh::{self, Mesh, MeshPeer};
 use crate::wire::{Hello, LINK_VERSION, PeerHomes};
 use crate::{audit, divergence, full_sync, inbound};
@@ -12,6 +13,7 @@ use flotilla_topology::policy::FormatLevel;
 use futures::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use tokio::sync::watch;
 
 impl Host for Shared {
     fn hello(&self) -> Hello {
@@ -78,6 +80,17 @@ impl Host for Shared {
 
     fn marks(&self, asked: AskedMarks) {
         tokio::spawn(super::marks::serve(asked, self.leaders.clone(), self.map.clone()));
+    }
+
+    fn relays(&self, asked: AskedRelay) {
+        let known = self.map.borrow().clone();
+        let peer = known.as_ref().and_then(|map| map.peer(asked.origin.cluster));
+        let limiter = peer.and_then(|peer| self.limiter(&peer.name));
+        tokio::spawn(Arc::clone(&self.relay).serve(asked, limiter));
+    }
+
+    fn stopping(&self) -> Option<watch::Receiver<bool>> {
+        Some(self.relay.stopping())
     }
 
     fn histories(&self, asked: AskedHistories) {

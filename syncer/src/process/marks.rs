@@ -14,6 +14,7 @@ use bytes::Bytes;
 use flotilla_group::messages::marks::{
     DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
 };
+use flotilla_group::messages::relay::RelayRequest;
 use flotilla_group::messages::sync::{Answer, LeaderIs};
 use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
@@ -33,7 +34,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The deadline of one request to a leader.
 const ASK_DEADLINE: Duration = Duration::from_secs(2);
 
-/// The syncer's internal port: requests about marks and peers, and everything else for Raft.
+/// The syncer's internal port, which admits only this cluster's nodes: forwarded requests,
+/// requests about marks and peers, and everything else for Raft.
 pub(super) struct RpcService {
     pub raft: RaftService,
     /// Set once the process has started.
@@ -51,6 +53,7 @@ impl Service for RpcService {
                 | kinds::PROBE_PEER
                 | kinds::PEER_NODES
                 | kinds::HOME_STREAMS
+                | kinds::RELAY
         ) {
             return self.raft.call(peer, kind, payload, reply);
         }
@@ -66,6 +69,9 @@ impl Service for RpcService {
                     }
                     kinds::DELIVERED => {
                         shared.delivered(DeliveryRequest::decode(&payload)?).await.encode()
+                    }
+                    kinds::RELAY => {
+                        shared.relay.send(RelayRequest::decode(&payload)?).await.encode()
                     }
                     kinds::PEER_NODES => Answer::Done(shared.peer_reports.recent()).encode(),
                     kinds::HOME_STREAMS => {
@@ -110,9 +116,7 @@ impl Shared {
     }
 
     async fn probe(&self, request: ProbeRequest) -> Probe {
-        let peer = self.peers.all().into_iter().find(|peer| peer.id == request.peer);
-        let connection = peer.map(|peer| peer.link.borrow().clone());
-        let link = match connection {
+        let link = match self.peers.link(request.peer) {
             Some(Connection::Up(link)) => link,
             Some(Connection::Down(why)) if RefusalKind::of(&why) == Some(RefusalKind::Fenced) => {
                 return Probe::Fenced;

@@ -15,6 +15,7 @@ mod peers;
 mod poll;
 pub mod ports;
 mod ready;
+mod relay;
 pub mod settings;
 
 use crate::audit::Audits;
@@ -35,6 +36,7 @@ use crate::process::settings::{Options, Settings};
 use crate::route::{FullSyncPermits, Peer, SMALL_SYNCS_MAX};
 use crate::wire::Shape;
 use flotilla_base::threads::RaftThreads;
+use flotilla_client::leader::NodeClients;
 use flotilla_net::http::{Health, Http, ready_route};
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::Tls;
@@ -99,6 +101,7 @@ struct Shared {
     /// The bandwidth caps, by the name of the peer.
     limiters: Mutex<BTreeMap<String, Arc<Limiter>>>,
     peers: Arc<Peers>,
+    relay: Arc<relay::Relay>,
     peer_reports: peer_nodes::PeerReports,
     streams: peer_nodes::Streams,
     /// The highest mesh version that all synced groups have applied.
@@ -158,6 +161,9 @@ impl Syncer {
         info.rpc = with_port(&info.rpc, addresses[0]);
         info.link = with_port(&info.link, addresses[1]);
         let http_addr = config.listen.http.clone();
+        let (peers, runtime) = (Arc::<Peers>::default(), tokio::runtime::Handle::current());
+        let nodes = NodeClients::in_datacenter(tls.clone(), config.datacenter.clone(), runtime);
+        let relay = Arc::new(relay::Relay::new(map.clone(), Arc::clone(&peers), nodes));
         let shared = Arc::new(Shared {
             info,
             tls,
@@ -174,7 +180,8 @@ impl Syncer {
             config,
             options,
             limiters: Mutex::default(),
-            peers: Arc::default(),
+            peers,
+            relay,
             peer_reports: Default::default(),
             streams: Default::default(),
             mesh_applied: Arc::default(),
@@ -206,6 +213,8 @@ impl Syncer {
 
     /// Shuts down gracefully. Killing the process is just as safe, but costs its peers a timeout.
     pub async fn shutdown(mut self) {
+        // First, because the reply to a forwarded write waits for the log streams.
+        self.shared.relay.drain().await;
         self.tasks.shutdown().await;
         self.shared.end_all();
         self.shared.endpoint.close(0u32.into(), b"the syncer is shutting down");

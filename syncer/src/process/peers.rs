@@ -102,6 +102,11 @@ impl Peers {
         self.kept.lock().peers.contains_key(&id)
     }
 
+    /// The state of the connection to a cluster, if it is a peer.
+    pub fn link(&self, id: ClusterId) -> Option<Connection> {
+        self.kept.lock().peers.get(&id).map(|peer| peer.link.borrow().clone())
+    }
+
     /// Whether a returning peer is connected.
     pub fn any_returns(&self) -> bool {
         self.kept.lock().peers.values().any(|peer| {

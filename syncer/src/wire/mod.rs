@@ -10,8 +10,8 @@
 //! Version 2 is that of release 0.1.0. Version 3 adds history checks and progress reports. Version
 //! 4 adds the format level, which each answer to a ping carries, a namespace's colocation and
 //! routing, and the mesh version that all groups have applied. Version 5 adds the homes, with the
-//! live nodes for discovery, dependencies, and single keys in a rejoin. A body is compressed with
-//! zstd if that saves a tenth.
+//! live nodes for discovery, dependencies, and single keys in a rejoin. Version 6 adds forwarded
+//! requests. The body of a batch is compressed with zstd if that saves a tenth.
 //!
 //! The stream of a colocated namespace says so when it opens, for the log and for a full sync. The
 //! receiver refuses it unless it has reached level 2 and has one group for that namespace. Turning
@@ -29,6 +29,7 @@ use flotilla_base::codec::{
     DecodeError, Decoder, Encoder, WireValue, decode_payload, put_list, take_list, unseal_bytes,
     wire,
 };
+use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, Relayed};
 use flotilla_group::messages::sync::{
     CURSORS_MAX, EFFECTS_MAX, RemoteEffect, TEXT_BYTES_MAX, VECTOR_MAX, Vector, put_vector,
     take_vector,
@@ -64,6 +65,8 @@ pub const HOMES_VERSION: u8 = 5;
 pub const CHANGES_VERSION: u8 = 6;
 /// The version that added the succession of a split's child, as an effect.
 pub const SUCCESSION_VERSION: u8 = 6;
+/// The version that added [`Message::Relay`] and [`Message::Drain`].
+pub const RELAY_VERSION: u8 = 6;
 /// The most namespaces in [`Message::Homes`]: more than a cluster can have.
 const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
@@ -299,6 +302,13 @@ pub enum Message {
         /// The writes.
         mark: WriteMark,
     },
+    /// Alone on a stream of its own: a forwarded request, for any node.
+    Relay(Bytes),
+    /// Answer to `Relay`.
+    Relayed(Relayed),
+    /// The accepting syncer is stopping and wants no more `Relay`. The dialer sends it back once
+    /// it has all its answers. Control stream.
+    Drain,
     /// A frame is arriving slowly on this stream. Sent by the accepting side, on any stream.
     Receiving,
     /// The receiver refuses the request and closes the stream.
@@ -313,6 +323,8 @@ const KIND_OPEN: u8 = 4;
 const KIND_BATCH: u8 = 6;
 /// Not a message: a [packed frame](packed).
 const KIND_PACKED: u8 = 24;
+/// The kind of [`Message::Relay`], which is admitted before it is read.
+pub const KIND_RELAY: u8 = 28;
 
 wire! { enum Message, "a message kind that this release knows" {
     1 => Hello(hello),
@@ -340,6 +352,9 @@ wire! { enum Message, "a message kind that this release knows" {
     25 => AskHomes,
     26 => Homes(homes),
     27 => After { namespace: text(TEXT_BYTES_MAX), mark },
+    KIND_RELAY => Relay(body: bytes(RELAYED_BYTES_MAX)),
+    29 => Relayed(outcome),
+    30 => Drain,
 } irregular {
     KIND_PONG => Pong { sent_ms, wall_ms, knows, mesh, level } with(put_pong, take_pong),
 }}
@@ -378,6 +393,7 @@ impl Message {
                 | FullSyncMessage::AskPage(_)
                 | FullSyncMessage::Page(_),
             ) => CHANGES_VERSION,
+            Message::Relay(_) | Message::Relayed(_) | Message::Drain => RELAY_VERSION,
             _ => 1,
         };
         frame(version, |out| self.put(out))
