@@ -10,6 +10,9 @@ use std::time::Duration;
 /// acknowledges writes, and no process exits unexpectedly.
 pub const SERVES: &str = "serves";
 
+/// The name of the counts of a drill's forwarded writes. The summary shows them separately.
+pub(super) const FORWARDED: &str = "forwarded";
+
 /// Violations of one invariant that are printed: one loss can affect thousands of keys.
 const SHOWN_MAX: usize = 10;
 
@@ -41,12 +44,18 @@ impl Report {
     /// A one-line summary.
     pub fn summary(&self) -> String {
         let verdict = if self.passed() { "passed" } else { "FAILED" };
-        let writes: u64 = self.counts.iter().map(|(_, counts, _)| counts.writes).sum();
-        let unknown: u64 = self.counts.iter().map(|(_, counts, _)| counts.unknown).sum();
-        let silence = self.counts.iter().map(|(_, _, silence)| *silence).max().unwrap_or_default();
+        let (forwarded, plain): (Vec<_>, Vec<_>) =
+            self.counts.iter().partition(|(name, ..)| name == FORWARDED);
+        let forwarded = forwarded.first().map_or_else(String::new, |(_, counts, _)| {
+            let Counts { writes, refused, unknown, .. } = counts;
+            format!("; {FORWARDED}: {writes} writes, {refused} refused, {unknown} unknown")
+        });
+        let writes: u64 = plain.iter().map(|(_, counts, _)| counts.writes).sum();
+        let unknown: u64 = plain.iter().map(|(_, counts, _)| counts.unknown).sum();
+        let silence = plain.iter().map(|(_, _, silence)| *silence).max().unwrap_or_default();
         format!(
             "{} seed {}: {verdict}, {writes} writes, {unknown} unknown, longest write gap \
-             {silence:.1?}, took {:.1?}",
+             {silence:.1?}, took {:.1?}{forwarded}",
             self.scenario, self.seed, self.took
         )
     }

@@ -166,6 +166,11 @@ pub trait World: Send + Sync {
     /// their data.
     fn begin_life(&self, cluster: &str, empty: bool) -> Result<()>;
 
+    /// `host:port` of a node's forwarding port, if it has one.
+    fn forwarding_address(&self, _node: &str) -> Option<String> {
+        None
+    }
+
     /// What groups keep for a peer that lags, where that is little enough to be exceeded.
     fn backlog(&self) -> Option<Backlog> {
         None

@@ -94,6 +94,14 @@ fn free_layout(spec: DemoSpec) -> Result<Layout> {
     Err(Exit::error(exit::FAILED, format!("no free ports in the range {PORT_RANGE:?}")))
 }
 
+/// Whether the nodes of a `--program` can have a forwarding port. An older build refuses the key,
+/// and may have this build's version number, so this looks for the key's name in the executable.
+/// A file that cannot be read is left for the start to report.
+pub(super) fn has_forwarding_port(program: Option<&Path>) -> bool {
+    let executable = program.and_then(|path| std::fs::read(path).ok());
+    executable.is_none_or(|bytes| String::from_utf8_lossy(&bytes).contains("forwarding_port"))
+}
+
 /// The state of each group's link to a peer.
 fn states(status: &ClusterStatus, peer: &str) -> Vec<LinkState> {
     let id = status.map.peers.iter().find(|known| known.name == peer).map(|known| known.id);
@@ -116,6 +124,12 @@ pub fn members_of(layout: &Layout) -> Vec<Member> {
 impl World for DemoWorld {
     fn members(&self) -> Vec<Member> {
         members_of(&self.fleet.current())
+    }
+
+    fn forwarding_address(&self, node: &str) -> Option<String> {
+        let layout = self.fleet.current();
+        let mut nodes = layout.clusters.iter().flat_map(|cluster| &cluster.nodes);
+        nodes.find(|it| it.name == node)?.forwarding.map(|address| address.to_string())
     }
 
     fn leader(&self, cluster: &str) -> BoxFuture<'_, Result<String>> {

@@ -15,6 +15,7 @@
 //! | `catch_up` | the rate at which a backlog arrives | a cluster alone that takes the data |
 //! | `stretched` | write latency | an `echo` to the nearest majority |
 //! | `wait_regions` | writes that wait for a peer | an `echo` to it; writes that do not wait |
+//! | `forwarding` | the forwarding port of a standby | an `echo` to the home; the plain ports |
 //!
 //! Apart from `stages` and `link_bytes`, which read the syncers' metrics, they use only client
 //! commands, so they can compare any two builds. A load that gets an error fails its section.
@@ -23,6 +24,7 @@ mod catch_up;
 mod clusters;
 mod echo;
 mod figure;
+mod forwarding;
 mod growth;
 mod idle;
 mod ingest;
@@ -44,6 +46,7 @@ mod ycsb;
 pub use catch_up::{catch_up, catch_up_from_log};
 pub use clusters::{Linked, Region, Syncer};
 pub use figure::{Bound, Figure};
+pub use forwarding::forwarding;
 pub use growth::growth;
 pub use idle::idle;
 pub use ingest::ingest;

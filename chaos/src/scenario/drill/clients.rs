@@ -9,7 +9,7 @@ use rand::distr::{Alphanumeric, SampleString};
 use std::time::Duration;
 
 /// Hash tags in the upper and the lower half of the slots.
-const TAGS: [Name; 2] = ["a", "b"];
+pub(super) const TAGS: [Name; 2] = ["a", "b"];
 pub(super) const PRELOADED: &str = "preloaded";
 pub(super) const KEYS: usize = 2000;
 const VALUE_BYTES: usize = 512;
@@ -30,7 +30,7 @@ impl Drill<'_> {
         self.members(region).into_iter().find_map(|member| member.resp).context("no such region")
     }
 
-    async fn connect(&self, region: &str, namespace: &str) -> Result<Client> {
+    pub(super) async fn connect(&self, region: &str, namespace: &str) -> Result<Client> {
         let mut client = Client::connect(&self.address(region)?, REPLY_TIMEOUT).await?;
         let reply = client.call(&["SELECT", namespace]).await?;
         ensure!(matches!(reply, Value::Simple(_)), "SELECT {namespace} in {region}: {reply:?}");

@@ -14,6 +14,7 @@
 //!   keys and accepts writes in the moved namespaces. After `recover`, every region has the keys.
 //! * `advice_works`: at most 12 remedies, none with `--force`, reach a healthy state within 120 s.
 //!   Then `verify` finds the regions equal, and each namespace has one writer.
+//! * `forwarding_is_exact`, for the clients on the forwarding ports: see `forwarding`.
 //!
 //! To check the drill itself, set `FLOTILLA_FLAW` for a binary from `make build-checked`. It takes
 //! one protection out, and the seed must then fail: `LostStateTrusted` for seed 1,
@@ -25,6 +26,7 @@ mod clients;
 mod commands;
 mod damaged;
 mod faults;
+mod forwarding;
 mod names;
 mod plan;
 mod remedies;
@@ -38,6 +40,7 @@ mod tools;
 pub use plan::DrillPlan;
 
 use super::accident::retry;
+use super::report::FORWARDED;
 use super::{LinkView, Member, Report, SERVES, World};
 use crate::checkers::Violation;
 use crate::workload::Counts;
@@ -76,6 +79,7 @@ pub struct Drill<'a> {
     snapshot_at: Cell<Duration>,
     faults: RefCell<faults::Faults>,
     history: RefCell<History>,
+    attempts: RefCell<forwarding::Attempts>,
     taken: RefCell<Vec<tools::Taken>>,
     events: RefCell<Vec<(Duration, String)>>,
     violations: RefCell<Vec<Violation>>,
@@ -100,6 +104,7 @@ impl<'a> Drill<'a> {
             snapshot_at,
             faults,
             history,
+            attempts: RefCell::default(),
             taken,
             events,
             violations,
@@ -130,6 +135,11 @@ impl<'a> Drill<'a> {
         let writes = &history.writes;
         let gap = writes.windows(2).map(|pair| pair[1].at - pair[0].at).max();
         let counts = Counts { writes: writes.len() as u64, ..Counts::default() };
+        let mut counts =
+            vec![("acknowledged in any region".to_owned(), counts, gap.unwrap_or_default())];
+        let attempts = self.attempts.borrow();
+        let (forwarded, gap) = attempts.counts();
+        counts.push((FORWARDED.to_owned(), forwarded, gap));
         let (scenario, went_back) = match self.plan.automatic {
             _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
             _ if matches!(self.plan.steps[..], [Step::Across(..)]) => ("drill --tools", None),
@@ -147,11 +157,12 @@ impl<'a> Drill<'a> {
                 history.interleaved(),
                 history.overlapping(),
                 Vec::from_iter(went_back),
+                attempts.inexact(),
                 self.violations.borrow().clone(),
             ]
             .concat(),
             undecided: vec![],
-            counts: vec![("acknowledged in any region".into(), counts, gap.unwrap_or_default())],
+            counts,
             took: self.now(),
         }
     }
@@ -180,6 +191,8 @@ impl<'a> Drill<'a> {
     /// Returns whether the regions became healthy again.
     async fn operate_under_load(&self) -> bool {
         let clients = self.copies().map(|(region, namespace)| self.keep_writing(region, namespace));
+        let forwarders =
+            self.copies().map(|(region, namespace)| self.keep_forwarding(region, namespace));
         let operator = async {
             sleep(WARM_UP).await;
             self.check(SERVES, self.take_steps(&self.plan.steps, false).await)
@@ -188,6 +201,9 @@ impl<'a> Drill<'a> {
         tokio::select! {
             recovered = operator => recovered,
             _ = join_all(clients) => unreachable!("clients write until they are dropped"),
+            _ = join_all(forwarders), if self.has_forwarding() => {
+                unreachable!("clients write until they are dropped")
+            }
             () = Box::pin(self.keep_running_tools()), if self.plan.runs_tools() => {
                 unreachable!("archivers run until they are dropped")
             }
@@ -328,6 +344,9 @@ impl<'a> Drill<'a> {
             self.check_tool_results(&kept).await;
         }
         self.check_renewal().await;
+        if self.has_forwarding() {
+            Box::pin(self.check_forwarding(&saved)).await?;
+        }
         for namespace in self.plan.namespaces {
             let expected = if *namespace == HOMELESS { self.plan.regions.len() } else { 1 };
             let writers = open.iter().filter(|it| *it == namespace).count();
@@ -404,7 +423,7 @@ fn cut_off_keys(dir: &Path) -> Result<BTreeSet<String>> {
         if name.starts_with("cut-off-") && !name.ends_with(".partial") {
             for line in std::fs::read_to_string(dir.join(&name))?.lines() {
                 let record: serde_json::Value = serde_json::from_str(line).context(name.clone())?;
-                if record["op"] == "put" {
+                if record["op"] == "put" || record["op"] == "increment" {
                     keys.extend(record["key"].as_str().map(str::to_owned));
                 }
             }

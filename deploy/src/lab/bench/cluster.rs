@@ -140,6 +140,12 @@ impl Clusters {
         Ok(())
     }
 
+    pub(super) fn forwarding_address(&self, node: &str) -> anyhow::Result<String> {
+        self.world
+            .forwarding_address(node)
+            .with_context(|| format!("{node} has no forwarding port"))
+    }
+
     pub(super) fn relay(&self) -> &Relay {
         &self.world.fleet.relay
     }

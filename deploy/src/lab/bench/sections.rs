@@ -6,6 +6,7 @@ use super::{BenchArgs, single};
 use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::demo::overrides::Setting;
 use crate::exit::Exit;
+use crate::lab::world::has_forwarding_port;
 use clap::ValueEnum;
 use flotilla_chaos::bench::Config;
 use flotilla_chaos::bench::sections::{self, Figure, Method, Section, Selection, Store};
@@ -46,6 +47,8 @@ pub(super) enum Name {
     Stretched,
     /// SET with --wait-regions 1, beside the round trip and beside plain async.
     WaitRegions,
+    /// SET and GET on the forwarding port, beside the round trip and the plain ports.
+    Forwarding,
     /// CPU per node of the default demo without clients.
     Idle,
     /// The common commands of every type on one node, beside Kvrocks, and synced beside unsynced.
@@ -141,6 +144,14 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
     if run.wants(Name::WaitRegions) {
         let failed = |error| Section::failed(&word(Name::WaitRegions), "", &error);
         done.push(run.wait_regions().await.unwrap_or_else(failed));
+    }
+    if run.wants(Name::Forwarding) {
+        if has_forwarding_port(args.program.as_deref()) {
+            let failed = |error| Section::failed(&word(Name::Forwarding), "", &error);
+            done.push(Box::pin(run.forwarding()).await.unwrap_or_else(failed));
+        } else {
+            eprintln!("skipping `forwarding`: {} has no such port", config.flotilla.display());
+        }
     }
     if run.wants(Name::Idle) {
         let failed = |error| Section::failed(&word(Name::Idle), "", &error);
@@ -466,6 +477,29 @@ impl<'a> Run<'a> {
         let name = word(Name::WaitRegions);
         let section =
             Section::measure(&self.method.config, [&name, "", &description], figures).await;
+        clusters.stop().await;
+        section
+    }
+
+    async fn forwarding(&self) -> anyhow::Result<Section> {
+        let mut spec = DemoSpec { mode: Mode::Async, ..self.spec() };
+        spec.options.forwarding = true;
+        let clusters = self.start_with(spec, &DATACENTERS[..2], RTT).await?;
+        let (config, state) = (&self.method.config, self.dir.join("forwarding.json"));
+        let figures = async {
+            let words = ["namespace", "home", "default", DATACENTERS[0]];
+            clusters.run(&config.flotilla, &words, &state).await?;
+            let linked = clusters.linked().await?;
+            let address = clusters.forwarding_address(&linked.peers[0].nodes[0].name)?;
+            sections::forwarding(&self.method, &linked, &address).await
+        };
+        let description = format!(
+            "Two clusters of 3 nodes, with a round trip of {RTT:?}; {} keys loaded. The first is \
+             the home, and clients use the second.",
+            config.keys
+        );
+        let name = word(Name::Forwarding);
+        let section = Section::measure(config, [&name, "", &description], Box::pin(figures)).await;
         clusters.stop().await;
         section
     }

@@ -6,7 +6,7 @@ use crate::demo::fleet;
 use crate::demo::layout::{ClusterOptions, DemoSpec, Mode};
 use crate::exit::Exit;
 use crate::lab::machines::save_state;
-use crate::lab::world::DemoWorld;
+use crate::lab::world::{DemoWorld, has_forwarding_port};
 use crate::serve::Stop;
 use anyhow::Result;
 use flotilla_chaos::scenario::{Drill, DrillPlan};
@@ -63,7 +63,11 @@ async fn run_plan(
         datacenters: plan.regions.iter().map(|name| (*name).to_owned()).collect(),
         nodes: Some(1),
         witness: plan.has_witness(),
-        options: ClusterOptions { partitions: Some(PARTITIONS), ..ClusterOptions::default() },
+        options: ClusterOptions {
+            partitions: Some(PARTITIONS),
+            forwarding: has_forwarding_port(args.program.as_deref()),
+            ..ClusterOptions::default()
+        },
         // Commands run in the drill's directory.
         program: args.program.as_ref().map(std::path::absolute).transpose()?,
         overrides: args.overrides.clone(),

@@ -47,6 +47,7 @@ fn every_benchmark_section_has_its_controls_and_targets() {
         catch_up,
         stretched,
         waiting,
+        forwarding,
         idle,
         ingest,
         ycsb,
@@ -58,7 +59,7 @@ fn every_benchmark_section_has_its_controls_and_targets() {
     };
     let all = sections.iter().flat_map(figures);
     let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
-    assert_eq!(with_target.len(), 32);
+    assert_eq!(with_target.len(), 35);
     // Only the lag may be missing, on a machine that is too slow for its load.
     for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
         assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
@@ -76,6 +77,8 @@ fn every_benchmark_section_has_its_controls_and_targets() {
     assert!(median(stretched, "north_c1_p50", "measured") >= 60.0);
     assert!(median(waiting, "latency_p50", "measured") >= 60.0);
     assert!(median(waiting, "set_p128", "control") > 0.0);
+    assert!(median(forwarding, "latency_p50", "measured") >= 60.0);
+    assert!(median(forwarding, "set", "ratio") > 0.0);
     assert!(median(idle, "node", "measured") < 100.0);
     assert!(median(ingest, "fill_synced", "control") > 0.0);
     assert!(median(ingest, "resident", "measured") > 1.0);

@@ -12,6 +12,7 @@ fn assert_passes_with(flags: &[&str], seed: &str) {
     let output = flotilla(&[&["chaos", "--scenario", "drill", "--seed", seed], flags].concat());
     let text = output_text(&output);
     assert!(output.status.success() && text.contains(&format!("seed {seed}: passed")), "{text}");
+    assert!(text.contains("; forwarded: ") && !text.contains("forwarded: 0 writes"), "{text}");
 }
 
 #[test]
