@@ -156,14 +156,13 @@ impl NodeService {
     }
 
     /// Queues a blocked client's poll at once.
-    fn wait(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+    fn wait(&self, kind: u16, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let WaitRequest { group, wait } =
             WaitRequest::decode(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;
-        let (answer, result) = oneshot::channel();
-        if group.submit(Work::Wait { wait, answer }).is_err() {
+        let Ok(result) = group.submit_wait(wait, kind == kinds::WAIT_ANYWHERE) else {
             return Err(RpcRefused::new(REFUSED_NOW, "the group's queue is full: try again"));
-        }
+        };
         Ok(Box::pin(async move {
             let result =
                 result.await.unwrap_or_else(|_| WaitResult::NotLeader { leader: group.leader() });

@@ -4,7 +4,7 @@
 use super::{NodeService, Pending, bad_payload, retry, unreadable};
 use crate::router::split_gates::open_mark;
 use bytes::Bytes;
-use flotilla_group::messages::marks::{Arrival, ArrivalRequest, MarkRequest};
+use flotilla_group::messages::marks::{Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::RpcRefused;
@@ -29,6 +29,14 @@ impl NodeService {
                 return Ok(Answer::<WriteMark>::Refused { reason }.encode());
             }
             Ok(group.mark().await.map_err(|e| unreadable(&e))?.encode())
+        }))
+    }
+
+    pub(super) fn earlier_writes(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = EarlierWritesRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(request.group)?;
+        Ok(Box::pin(async move {
+            Ok(group.has_earlier_writes(request.home).await.map_err(|e| unreadable(&e))?.encode())
         }))
     }
 

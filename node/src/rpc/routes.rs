@@ -56,7 +56,9 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
             (Only(&[Node]), Spawned(|node, it| node.ask_provisionally(it.payload)))
         }
         kinds::RELEASE => (Only(&[Node]), Spawned(|node, it| node.release(it.payload))),
-        kinds::WAIT => (Only(&[Node]), Spawned(|node, it| node.wait(it.payload))),
+        kinds::WAIT | kinds::WAIT_ANYWHERE => {
+            (Only(&[Node]), Spawned(|node, it| node.wait(it.kind, it.payload)))
+        }
         kinds::APPLIED => (Only(&[Node]), Inline(|node, it| node.applied(it.payload))),
         kinds::FEED_POLL => (
             Only(&[Node]),
@@ -72,6 +74,9 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
             (Only(&[Node, Syncer]), Spawned(|node, it| node.mark(it.peer.role, it.payload)))
         }
         kinds::ARRIVAL => (Only(&[Node, Syncer]), Spawned(|node, it| node.arrival(it.payload))),
+        kinds::EARLIER_WRITES => {
+            (Only(&[Node]), Spawned(|node, it| node.earlier_writes(it.payload)))
+        }
         kinds::REMOTE_BATCH => (Only(&[Syncer]), Spawned(|node, it| node.remote(it.payload))),
         kinds::CURSORS => (Only(&[Syncer]), Spawned(|node, it| node.cursors(it.payload))),
         kinds::LINK_FLOOR => (Only(&[Syncer]), Spawned(|node, it| node.floor(it.payload))),
@@ -162,7 +167,8 @@ mod tests {
         let allowed = |role, home| {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
-        let node = (1..=8).chain(20..=28).chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136]);
+        let node =
+            (1..=8).chain(20..=29).chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));

@@ -68,6 +68,7 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("probe request", probes, |b| ProbeRequest::decode(b), ProbeRequest::encode),
         answers("mark answer", vec![mark]),
         answers("arrival answer", vec![Arrival::Pending, Arrival::Arrived, Arrival::Lost]),
+        answers("earlier writes answer", vec![false, true]),
         answers("delivery answer", vec![Peers::from([peer])]),
         answers("delivered answer", vec![None, Some(Hlc(9))]),
         answers("probe answer", probed),

@@ -4,6 +4,7 @@ mod backup;
 mod definitions;
 mod expiry;
 mod feed;
+mod forwarding;
 mod home;
 mod large;
 mod marks;
@@ -48,6 +49,7 @@ pub fn targets() -> Vec<Target> {
     all.extend(marks::targets());
     all.extend(home::targets());
     all.extend(feed::targets());
+    all.extend(forwarding::targets());
     all.extend(backup::targets());
     all.extend(split::targets());
     all.extend(scripts::targets());

@@ -11,7 +11,8 @@ pub(super) fn targets() -> Vec<Target> {
     let (code, flags) = (Bytes::from_static(b"#!lua name=a\n"), ScriptFlags::NO_WRITES);
     let digest = Digest::of(&code);
     let caller = Caller { rights: code.clone(), is_cluster_client: true };
-    let seals = [Some(digest), None].map(|digest| Seal { digest, caller: caller.clone() });
+    let seals = [(Some(digest), false), (None, false), (None, true)]
+        .map(|(digest, needs_open_home)| Seal { digest, caller: caller.clone(), needs_open_home });
     let requests = vec![
         CacheRequest::Fetch(digest),
         CacheRequest::Exists(vec![digest; 2]),

@@ -1,5 +1,5 @@
-//! Blocking commands on the leader: the long-poll request (RPC kind 24), and how the leader wakes
-//! blocked clients.
+//! Blocking commands on the leader: the long-poll request (RPC kinds 24 and 29), and how the leader
+//! wakes blocked clients.
 //!
 //! A poll waits for any of a set of keys to exist with a given type, or for any of a set of streams
 //! to have something to read. The leader responds when that happens,
@@ -24,7 +24,7 @@ mod wait_queue;
 pub(crate) use wait_queue::WaitQueue;
 pub use wait_queue::{NEXT_AFTER, WAIT_QUEUE_BYTES_MAX, WAITERS_MAX};
 
-use crate::leader::{Leader, LeaderClock};
+use crate::leader::{Leader, LeaderClock, Work};
 use crate::messages::exec::NAME_BYTES_MAX;
 use crate::proposer::{EntryOutcome, Job};
 use bytes::Bytes;
@@ -98,7 +98,7 @@ pub enum WaitResult {
 }
 
 impl WaitRequest {
-    /// The payload of an RPC of kind 24.
+    /// The payload of an RPC of kind 24 or 29.
     pub fn encode(&self) -> Bytes {
         let Wait { keys, ty, waited, max } = &self.wait;
         let mut out = Encoder::new();
@@ -179,6 +179,31 @@ impl Leader {
             let _ = answer.send(result); // the client may have disconnected
             return Ok(());
         }
+        self.queue_wait(rows, clock, wait, answer)
+    }
+
+    /// Evaluates a poll even if the group accepts no writes, for a client that pops at the home.
+    pub(crate) fn wait_anywhere(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        wait: Wait,
+        answer: oneshot::Sender<WaitResult>,
+    ) -> io::Result<()> {
+        if self.gate.is_closed() && !self.split.is_closed() {
+            self.queue_wait(rows, clock, wait, answer)
+        } else {
+            self.evaluate(rows, clock, Work::Wait { wait, answer })
+        }
+    }
+
+    fn queue_wait(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        wait: Wait,
+        answer: oneshot::Sender<WaitResult>,
+    ) -> io::Result<()> {
         let waited = &mut self.run.overlay.waited;
         let Some((id, names)) = self.wait_queue.enter(wait, answer, clock.now, waited) else {
             return Ok(());

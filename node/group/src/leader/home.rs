@@ -5,6 +5,7 @@
 //! not applied, so that the router retries it. Reads, messages, indexes and function libraries are
 //! allowed everywhere, and so is a script up to its first write. An automatic home without its
 //! lease is like one that is not open yet, and answers `-TRYAGAIN` once the lease counts as lost.
+//! A script from a forwarding port counts as a write from its start.
 //!
 //! Under `--wait-regions`, a command that may write never succeeds because of an unconfirmed write,
 //! even if it changes nothing. An open group holds its reply (`replica::lease`). A closed one does
@@ -12,6 +13,7 @@
 
 use super::blocking::{WAIT_MAX, Wait, WaitResult};
 use super::{Leader, LeaderClock, Work};
+use crate::messages::script::Seal;
 use crate::messages::transaction::Ask;
 use crate::proposer::{EntryOutcome, JobId};
 use crate::sync::home::guard::{self, Guarded};
@@ -93,6 +95,12 @@ fn may_write_keys(command: &Command) -> bool {
     writes_keys(command) || (is_script && !spec.flags.has(Flags::READONLY))
 }
 
+/// Whether a group that refuses writes refuses this command without evaluating it.
+fn needs_open_home(command: &Command) -> bool {
+    writes_keys(command)
+        || (may_write_keys(command) && Seal::of(command).is_some_and(|seal| seal.needs_open_home))
+}
+
 /// Whether work may change keys, so that its reply is an acknowledgement.
 pub(crate) fn may_write(work: &Work) -> bool {
     fn in_ask(ask: &Ask) -> bool {
@@ -151,7 +159,7 @@ impl WriteGate {
 
     /// The error for a write, if another cluster is the home or the lease is lost.
     pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
-        (self.refuses() && writes_keys(command)).then(|| self.refuse())
+        (self.refuses() && needs_open_home(command)).then(|| self.refuse())
     }
 
     /// Counts a refusal, and returns its error.

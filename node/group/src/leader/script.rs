@@ -14,7 +14,7 @@ pub mod versions;
 
 use crate::leader::transaction::Draft;
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::script::ScriptCall;
+use crate::messages::script::{ScriptCall, wrap_script_error};
 use crate::proposer::JobId;
 use flotilla_base::threads::cpu_time;
 use flotilla_eval::admission::admit;
@@ -34,6 +34,8 @@ const SANDBOX_IDLE_MAX: Duration = Duration::from_secs(60);
 pub(super) enum Ended {
     /// With this reply. Its writes count, even if the reply is an error.
     Replied(Reply),
+    /// The same, with an error of the script's own that its sender must not take for a refusal.
+    Failed(Reply),
     /// At a limit, with this error. The draft must be dropped.
     Stopped(Reply),
     /// Before it began: the script is not compiled, and its body was left out.
@@ -62,6 +64,9 @@ impl Leader {
         let mut draft = self.begin_draft();
         let reply = match self.script(rows, clock, command, &mut draft)? {
             Ended::Replied(reply) => self.adopt(rows, &mut draft).err().unwrap_or(reply),
+            Ended::Failed(error) => {
+                self.adopt(rows, &mut draft).err().unwrap_or_else(|| wrap_script_error(error))
+            }
             Ended::Stopped(error) => draft.discard(error),
             Ended::NeedsBody => return Ok(None),
         };
@@ -167,6 +172,9 @@ impl Leader {
         host.count_mixed(command.spec.name, call.keys);
         let ended = match (host.end, result) {
             (Some(end), _) => Ended::Stopped(end?),
+            (None, Ok(error @ Reply::Error(_))) if call.seal.needs_open_home => {
+                Ended::Failed(error)
+            }
             (None, Ok(reply)) => Ended::Replied(reply),
             (None, Err(stop)) => Ended::Stopped(stop.reply(time_limit)),
         };

@@ -302,7 +302,7 @@ impl Leader {
                     .slot
                     .or_else(|| transaction.keys().next().map(|key| self.policy.slot(key)));
                 match self.script(rows, clock, command, draft)? {
-                    Ended::Replied(reply) => reply,
+                    Ended::Replied(reply) | Ended::Failed(reply) => reply,
                     Ended::Stopped(error) => return Ok(refused(draft, error)),
                     Ended::NeedsBody => Reply::error("ERR the script was sent without its body"),
                 }

@@ -1,4 +1,4 @@
-//! Requests about marks (RPC kinds 135 to 139). Each is answered with an `Answer`.
+//! Requests about marks (RPC kinds 135 to 139, and 162). Each is answered with an `Answer`.
 //!
 //! | request | sent to | answer |
 //! |---|---|---|
@@ -7,10 +7,12 @@
 //! | [`DeliveryRequest`] | a group's syncer | the peers that have committed them |
 //! | the same, as kind 139 | a group's syncer | the greatest timestamp that a peer has committed |
 //! | [`ProbeRequest`] | any syncer | the present marks of a peer: [`Probe`] |
+//! | [`EarlierWritesRequest`] | a group's leader | whether it has the writes of earlier homes |
 
 use crate::messages::sync::TEXT_BYTES_MAX;
 use crate::messages::token::{NAME_BYTES_MAX, WriteMark};
 use flotilla_base::codec::wire;
+use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
@@ -68,6 +70,19 @@ wire! { enum Arrival, "pending (0), arrived (1) or lost (2)" {
     1 => Arrived,
     2 => Lost,
 }}
+
+/// Asks whether a group has the writes that a home's marks do not cover: those that other clusters
+/// accepted before its assignment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EarlierWritesRequest {
+    /// The group that is asked.
+    pub group: GroupId,
+    /// The assignment.
+    pub home: Home,
+}
+
+wire! { struct EarlierWritesRequest { group, home: Home { epoch: varint, cluster } } }
+wire! { payload EarlierWritesRequest, REQUEST_VERSION, copied }
 
 /// Asks which peers have acknowledged a group's writes up to a timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]

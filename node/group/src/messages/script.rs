@@ -19,6 +19,8 @@ use flotilla_script::{CallKind, Digest};
 use flotilla_topology::ids::NamespaceId;
 
 const VERSION: u8 = 1;
+/// Of a seal with the same fields that needs an open home. Needs format level 5.
+const VERSION_OPEN_HOME: u8 = 2;
 /// A body up to this size is always sent, which costs less than a retry now and then.
 const SHORT_BODY_BYTES: usize = 256;
 /// The name, the script and the number of keys.
@@ -39,20 +41,34 @@ pub(crate) struct Seal {
     /// The digest of the script. `None` for a function.
     pub(crate) digest: Option<Digest>,
     pub(crate) caller: Caller,
+    /// See [`require_open_home`].
+    pub(crate) needs_open_home: bool,
 }
 
-wire! { struct Seal {
-    digest: option(with(put_digest, take_digest)),
-    caller: Caller { is_cluster_client, rights: bytes(usize::MAX) },
-}}
+wire! { struct Caller { is_cluster_client, rights: bytes(usize::MAX) } }
 
 impl Seal {
     pub(crate) fn encode(&self) -> Bytes {
-        encode_payload(VERSION, 32 + self.caller.rights.len(), |out| self.put(out))
+        let version = if self.needs_open_home { VERSION_OPEN_HOME } else { VERSION };
+        encode_payload(version, 32 + self.caller.rights.len(), |out| {
+            out.put_option(self.digest.as_ref(), put_digest);
+            self.caller.put(out);
+        })
     }
 
     pub(crate) fn decode(bytes: &Bytes) -> Result<Seal, DecodeError> {
-        decode_payload(VERSION, Decoder::shared(bytes), Seal::take)
+        let needs_open_home = bytes.first() == Some(&VERSION_OPEN_HOME);
+        decode_payload(VERSION_OPEN_HOME, Decoder::shared(bytes), |from| {
+            let (digest, caller) = (from.option(take_digest)?, Caller::take(from)?);
+            Ok(Seal { digest, caller, needs_open_home })
+        })
+    }
+
+    /// `None` unless the command is a sealed call of a script or a function.
+    pub(crate) fn of(command: &Command) -> Option<Seal> {
+        let is_call = is_script(command.spec.id) || is_function_call(command.spec.id);
+        let last = command.args.last().filter(|_| is_call && command.args.len() > LEADING_ARGS)?;
+        Seal::decode(last).ok()
     }
 }
 
@@ -88,8 +104,12 @@ impl ScriptCall<'_> {
 
     /// Whether the body of the script with this digest was left out.
     pub(crate) fn lacks_body(&self, digest: &Digest) -> bool {
-        self.target.is_empty() && *digest != Digest::of(b"")
+        is_left_out(self.target, digest)
     }
+}
+
+fn is_left_out(body: &[u8], digest: &Digest) -> bool {
+    body.is_empty() && *digest != Digest::of(b"")
 }
 
 /// The number of keys that a client's command declares. The error is the reply.
@@ -118,8 +138,47 @@ pub fn seal(mut command: Command, script: Option<(Digest, Bytes)>, caller: Calle
         command.args[1] = body;
         digest
     });
-    command.args.push(Seal { digest, caller }.encode());
+    command.args.push(Seal { digest, caller, needs_open_home: false }.encode());
     command
+}
+
+/// Marks a sealed command for a sender that retries it at the current home. Any other command is
+/// left unchanged. Needs format level 5.
+///
+/// A closed group treats the call like a plain write, unless it is an `_RO` variant. Outside a
+/// transaction, an error of its run is wrapped: a script can return any error after it has written,
+/// and that must not pass for a refusal. See [`unwrap_script_error`].
+pub fn require_open_home(command: &mut Command) {
+    if let (Some(seal), Some(last)) = (Seal::of(command), command.args.last_mut()) {
+        *last = Seal { needs_open_home: true, ..seal }.encode();
+    }
+}
+
+/// No Lua value converts to a push, so a script cannot return this itself.
+pub(crate) fn wrap_script_error(error: Reply) -> Reply {
+    Reply::Push(vec![error])
+}
+
+/// The error that was wrapped because of [`require_open_home`], or any other reply unchanged.
+pub fn unwrap_script_error(reply: Reply) -> Reply {
+    match reply {
+        Reply::Push(mut items) if matches!(items[..], [Reply::Error(_)]) => items.remove(0),
+        other => other,
+    }
+}
+
+/// The digest of a sealed script whose body is worth leaving out.
+pub fn long_body(command: &Command) -> Option<Digest> {
+    Seal::of(command)?.digest.filter(|_| has_long_body(command))
+}
+
+/// The digest of a sealed script whose body was left out.
+pub fn missing_body(command: &Command) -> Option<Digest> {
+    Seal::of(command)?.digest.filter(|digest| is_left_out(&command.args[1], digest))
+}
+
+fn has_long_body(command: &Command) -> bool {
+    is_script(command.spec.id) && command.args[1].len() > SHORT_BODY_BYTES
 }
 
 /// A sealed command as its client sent it. `None` for any other command.
@@ -147,10 +206,10 @@ pub fn seal_unrestricted(command: Command) -> Command {
 
 /// The same sealed commands without long bodies, if any has one.
 pub fn without_bodies(commands: &[Command]) -> Option<Vec<Command>> {
-    let is_long = |one: &Command| is_script(one.spec.id) && one.args[1].len() > SHORT_BODY_BYTES;
-    commands.iter().any(is_long).then(|| {
+    commands.iter().any(has_long_body).then(|| {
         let mut commands = commands.to_vec();
-        commands.iter_mut().filter(|one| is_long(one)).for_each(|one| one.args[1] = Bytes::new());
+        let long = commands.iter_mut().filter(|one| has_long_body(one));
+        long.for_each(|one| one.args[1] = Bytes::new());
         commands
     })
 }
@@ -194,12 +253,44 @@ fn take_call_kind(input: &mut Decoder<'_>) -> Result<CallKind, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::command;
+
+    #[test]
+    fn only_sealed_calls_are_marked_for_an_open_home() {
+        for line in ["EVAL s 1 k", "EVAL_RO s 0", "FCALL f 0 a", "FCALL_RO f 0"] {
+            let mut call = seal_unrestricted(command(line));
+            let before = Seal::of(&call).unwrap();
+            require_open_home(&mut call);
+            assert_eq!(Seal::of(&call), Some(Seal { needs_open_home: true, ..before }));
+            assert_eq!(unsealed(&call), Some(command(line)));
+        }
+        for line in ["PING", "EVAL s 0", "RPUSH k a \x01\0\0\0"] {
+            let mut other = command(line);
+            require_open_home(&mut other);
+            assert_eq!(other, command(line));
+        }
+    }
+
+    #[test]
+    fn long_and_missing_bodies_are_named_by_their_digest() {
+        let call = |name: &str, bytes: usize| {
+            seal_unrestricted(command(&format!("{name} {} 0", "x".repeat(bytes))))
+        };
+        let bodies = |command: &Command| (long_body(command), missing_body(command));
+        let long = call("EVAL", SHORT_BODY_BYTES + 1);
+        let digest = Some(Digest::of(&long.args[1]));
+        assert_eq!(bodies(&long), (digest, None));
+        assert_eq!(bodies(&without_bodies(&[long]).unwrap()[0]), (None, digest));
+        for (name, bytes) in [("EVAL", 0), ("EVAL", SHORT_BODY_BYTES), ("FCALL", 0), ("SET", 999)] {
+            assert_eq!(bodies(&call(name, bytes)), (None, None), "{name} {bytes}");
+        }
+    }
 
     #[test]
     fn seals_and_cache_requests_keep_their_bytes() {
         let digest = Digest([7; 20]);
         let caller = Caller { rights: Bytes::from_static(b"ab"), is_cluster_client: true };
-        let seal = Seal { digest: Some(digest), caller };
+        let seal = Seal { digest: Some(digest), caller, needs_open_home: false };
         assert_eq!(seal.encode(), [&[1, 1][..], &digest.0, b"\x01\x02ab"].concat());
         assert_eq!(Seal::decode(&seal.encode()), Ok(seal));
         for (request, bytes) in [

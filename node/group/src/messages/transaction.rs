@@ -363,7 +363,10 @@ pub(super) fn put_transaction(out: &mut Encoder, transaction: &Transaction) {
     }
 }
 
-pub(super) fn take_transaction(input: &mut Decoder<'_>, group: GroupId) -> Result<Transaction, DecodeError> {
+pub(super) fn take_transaction(
+    input: &mut Decoder<'_>,
+    group: GroupId,
+) -> Result<Transaction, DecodeError> {
     let mut transaction = Transaction::default();
     for _ in 0..input.count(WATCHES_MAX, 5)? {
         let key = input.bytes(WORD_BYTES_MAX)?;

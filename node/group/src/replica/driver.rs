@@ -496,13 +496,18 @@ impl Evaluator {
     }
 
     async fn evaluate(&mut self, queued: Queued) {
-        let Queued { mut work, provisional, claim, prefetch, .. } = queued;
+        let Queued { mut work, provisional, claim, waits_anywhere, prefetch, .. } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
         if leader.needs_permission() && claim.as_ref().is_none_or(|claim| claim.may_write()) {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
-        let evaluated = leader.evaluate_with(&self.rows, clock, work, claim.as_deref());
+        let evaluated = match work {
+            Work::Wait { wait, answer } if waits_anywhere => {
+                leader.wait_anywhere(&self.rows, clock, wait, answer)
+            }
+            work => leader.evaluate_with(&self.rows, clock, work, claim.as_deref()),
+        };
         drop(prefetch);
         if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
             self.completed_at = Instant::now();

@@ -9,7 +9,7 @@ use crate::sync::home::{self, HomeRow};
 use crate::sync::incomplete::{self, Mark};
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, View};
-use flotilla_topology::api::{GroupHome, NamespaceHome};
+use flotilla_topology::api::{GroupHome, Home, NamespaceHome};
 use std::io;
 
 impl Group {
@@ -38,6 +38,17 @@ impl Group {
         }
         let (applied, rows, mut overlay) = (self.applied(), self.rows(), Overlay::new());
         home::report(&View::new(&rows, &mut overlay), &self.context, applied.log_id.index)
+    }
+
+    /// Whether the group has all that clusters other than the home wrote before this assignment, if
+    /// this replica leads. Once it has, every later read sees those writes, except for stale reads.
+    pub async fn has_earlier_writes(&self, home: Home) -> io::Result<Answer<bool>> {
+        if self.barrier().await.is_err() || self.is_staged() {
+            return Ok(self.not_leader());
+        }
+        let has_all = self.incomplete()?.is_none()
+            && self.with_view(|view| home::has_earlier_writes(view, &self.context, home))?;
+        Ok(Answer::Done(has_all && self.barriers_include_rows().await))
     }
 
     /// What this replica has applied, as far as the voters need it; `None` if it has no home.

@@ -23,11 +23,19 @@ use tokio::time::{Instant, sleep, timeout_at};
 /// A poll pauses for this fraction of its age after each check, so that thousands of polls do not
 /// each read a row for every entry of a busy group.
 const PAUSE_DIVISOR: u32 = 16;
+/// A shorter pause is skipped, because the timer would round it up to this.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// A poll that waits looks for fences and successors only at this age. Those scans flush the
+/// write-behind buffer, and the writes of a forwarded command arrive sooner.
+const SCAN_AFTER: Duration = Duration::from_millis(20);
 /// How long a poll of a group that a split has closed lasts. The next may go to another group.
 const SPLIT_PAUSE: Duration = Duration::from_millis(20);
 
 impl Group {
-    fn with_view<T>(&self, read: impl FnOnce(&View<'_>) -> io::Result<T>) -> io::Result<T> {
+    pub(super) fn with_view<T>(
+        &self,
+        read: impl FnOnce(&View<'_>) -> io::Result<T>,
+    ) -> io::Result<T> {
         read(&View::new(&self.rows(), &mut Overlay::new()))
     }
 
@@ -84,34 +92,45 @@ impl Group {
             }
             return Ok(Arrival::Pending);
         }
-        // Before the cursor is read, so that nothing can arrive in between.
-        let is_cut_off = !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
-        let mut is_first = true;
+        let mut scan_at = Some(if request.wait { began + SCAN_AFTER } else { began });
         loop {
             let own = applied.borrow_and_update().own.hlc;
-            let arrival = self.with_view(|view| match is_first {
+            let scans = scan_at.take_if(|at| *at <= Instant::now()).is_some();
+            // Before the cursor is read, so that nothing can arrive in between.
+            let is_cut_off =
+                scans && !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
+            let arrival = self.with_view(|view| match scans {
                 true => receipts::arrival(view, &self.context, own, request),
                 false => receipts::quick_arrival(view, &self.context, own, request),
-            });
-            is_first = false;
-            match arrival? {
+            })?;
+            match arrival {
                 Arrival::Pending if is_cut_off => return Ok(Arrival::Lost),
-                Arrival::Pending => {}
+                Arrival::Pending if request.wait => {}
                 Arrival::Arrived if !is_own => {
-                    // Rows can be read a moment before read barriers include their entry.
-                    let included = self.wait_applied(self.raft.last_index()).await;
-                    return Ok(included.map_or(Arrival::Pending, |()| Arrival::Arrived));
+                    let is_included = self.barriers_include_rows().await;
+                    return Ok(if is_included { Arrival::Arrived } else { Arrival::Pending });
                 }
-                settled => return Ok(settled),
+                answer => return Ok(answer),
             }
             let changed = async {
-                sleep(began.elapsed() / PAUSE_DIVISOR).await;
+                let pause = began.elapsed() / PAUSE_DIVISOR;
+                if pause >= PAUSE_MIN {
+                    sleep(pause).await;
+                }
                 applied.changed().await
             };
-            if !request.wait || !matches!(timeout_at(began + POLL_MAX, changed).await, Ok(Ok(()))) {
-                return Ok(Arrival::Pending);
+            match timeout_at(scan_at.unwrap_or(began + POLL_MAX), changed).await {
+                Ok(Ok(())) => {}
+                Err(_) if scan_at.is_some() => {}
+                _ => return Ok(Arrival::Pending),
             }
         }
+    }
+
+    /// Waits until read barriers include the entries of all rows read so far, which are visible a
+    /// moment earlier. False if that takes too long.
+    pub(super) async fn barriers_include_rows(&self) -> bool {
+        self.wait_applied(self.raft.last_index()).await.is_ok()
     }
 
     /// The safe times with every cluster for which one is known, from applied state.

@@ -345,8 +345,28 @@ impl Group {
 
     /// Waits until one of the keys exists or the poll times out, if this replica leads.
     pub async fn wait(&self, wait: Wait) -> WaitResult {
-        let (answer, result) = oneshot::channel();
-        if self.work.send(Work::Wait { wait, answer }.into()).await.is_err() {
+        self.poll_keys(wait, false).await
+    }
+
+    /// As [`Group::wait`], but a client that will write also waits in a group that is not an open
+    /// home. Merged writes wake it.
+    pub async fn wait_anywhere(&self, wait: Wait) -> WaitResult {
+        self.poll_keys(wait, true).await
+    }
+
+    /// As [`Group::submit`], for the poll of [`Group::wait`] or [`Group::wait_anywhere`].
+    pub fn submit_wait(
+        &self,
+        wait: Wait,
+        anywhere: bool,
+    ) -> Result<oneshot::Receiver<WaitResult>, QueueFull> {
+        let (queued, result) = Queued::of_wait(wait, anywhere);
+        self.work.try_send(queued).map(|()| result).map_err(|_| QueueFull)
+    }
+
+    async fn poll_keys(&self, wait: Wait, anywhere: bool) -> WaitResult {
+        let (queued, result) = Queued::of_wait(wait, anywhere);
+        if self.work.send(queued).await.is_err() {
             return WaitResult::NotLeader { leader: None };
         }
         result.await.unwrap_or_else(|_| WaitResult::NotLeader { leader: self.leader() })

@@ -2,6 +2,7 @@
 //! (backpressure).
 
 use crate::leader::Work;
+use crate::leader::blocking::{Wait, WaitResult};
 use crate::messages::claim::Claim;
 use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
@@ -23,6 +24,8 @@ pub(crate) struct Queued {
     pub(super) provisional: Option<oneshot::Sender<Reply>>,
     /// Set if the work is the one command of a claim.
     pub(super) claim: Option<Box<Claim>>,
+    /// Set if the work is a poll that also waits outside an open home.
+    pub(super) waits_anywhere: bool,
     /// The rows that other threads are loading for it, until this is dropped.
     pub(super) prefetch: Option<Prefetch>,
     since: Instant,
@@ -30,11 +33,24 @@ pub(crate) struct Queued {
 
 impl From<Work> for Queued {
     fn from(work: Work) -> Queued {
-        Queued { work, provisional: None, claim: None, prefetch: None, since: Instant::now() }
+        Queued {
+            work,
+            provisional: None,
+            claim: None,
+            waits_anywhere: false,
+            prefetch: None,
+            since: Instant::now(),
+        }
     }
 }
 
 impl Queued {
+    /// A blocked client's poll, and the receiver of its result.
+    pub(super) fn of_wait(wait: Wait, anywhere: bool) -> (Queued, oneshot::Receiver<WaitResult>) {
+        let (answer, result) = oneshot::channel();
+        (Queued { waits_anywhere: anywhere, ..Queued::from(Work::Wait { wait, answer }) }, result)
+    }
+
     /// Whether to shed this work to relieve the storage engine. Only high-volume work that is cheap
     /// to retry is shed. A full sync is not, because it would start over.
     pub(crate) fn is_shed(&self, throttle: &Throttle, now: Instant) -> bool {

@@ -36,6 +36,8 @@ pub const ASK_PROVISIONALLY: u16 = 27;
 pub const RELEASE: u16 = 28;
 /// Ask the leader to respond when a key exists.
 pub const WAIT: u16 = 24;
+/// Like [`WAIT`], but also in a group that is not an open home. Needs format level 5.
+pub const WAIT_ANYWHERE: u16 = 29;
 
 /// Ask a node for the messages and changed keys of the groups that it leads.
 pub const FEED_POLL: u16 = 50;
@@ -140,3 +142,5 @@ pub const NODE_DEFINITIONS: u16 = 156;
 pub const RELAY: u16 = 160;
 /// A syncer delivers the forwarded commands of a peer. Needs format level 5.
 pub const RELAYED: u16 = 161;
+/// Ask a leader whether its group has the writes of earlier homes. Needs format level 5.
+pub const EARLIER_WRITES: u16 = 162;

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::codec::WireValue;
 use flotilla_group::messages::marks::{
-    Arrival, ArrivalRequest, MarkRequest, POLL_MAX, Probe, ProbeRequest,
+    Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest, POLL_MAX, Probe, ProbeRequest,
 };
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
@@ -188,6 +188,28 @@ impl RoutingTable {
                 settled => return Ok(settled == Arrival::Arrived),
             }
         }
+    }
+
+    /// Waits until a group has the writes of earlier homes.
+    pub(in crate::router) async fn await_earlier_writes(
+        &self,
+        request: EarlierWritesRequest,
+    ) -> Result<(), Reply> {
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => leader.has_earlier_writes(request.home).await.ok(),
+                Target::Node(node) => {
+                    let node = (Role::Node, node.as_str());
+                    self.call(node, Class::Forward, kinds::EARLIER_WRITES, request.encode()).await
+                }
+                Target::Unknown => None,
+            }
+        };
+        let _admitted = self.wait_limits.admit(1)?;
+        while !self.ask_leader::<bool, _>(request.group, ask).await? {
+            sleep(SHORT_POLL_PAUSE).await;
+        }
+        Ok(())
     }
 
     async fn poll_arrival(&self, node: &str, request: ArrivalRequest) -> Option<Answer<Arrival>> {

@@ -1,3 +1,5 @@
+mod forwarding;
+
 use super::*;
 use crate::leader::Work;
 use crate::messages::exec::Outcome;

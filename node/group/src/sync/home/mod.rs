@@ -144,6 +144,16 @@ impl Peers {
         self.counting.iter().copied().filter(is_needed).filter(|it| !self.has_stated(*it)).collect()
     }
 
+    /// Whether neither this group nor the home, since it stated the assignment, has had anything
+    /// from a cluster. That is so for one that is linked later, or does not sync the namespace.
+    fn is_stranger(&self, cluster: ClusterId, home: ClusterId) -> bool {
+        let names_it = |cursor: &Cursor| cursor.vector.iter().any(|(of, _)| *of == cluster);
+        self.has_stated(home)
+            && self.set.live.contains(&cluster)
+            && self.origins().all(|origin| origin.cluster != cluster)
+            && !self.cursors.values().any(names_it)
+    }
+
     /// The clusters that are fenced or were removed.
     fn away(&self) -> BTreeSet<ClusterId> {
         let listed = self.set.fenced.iter().chain(self.set.barred.keys()).copied();
@@ -332,6 +342,24 @@ pub(crate) fn close_full_sync(
         Some(theirs) => stated(view, context, moment, source, &theirs.statement),
         None => settle(view, context, moment, None),
     }
+}
+
+/// Rule 2 for a standby: whether the group has every write that clusters other than the home
+/// accepted before this assignment. The home's marks cover the rest.
+pub(crate) fn has_earlier_writes(
+    view: &View<'_>,
+    context: &GroupContext,
+    home: Home,
+) -> io::Result<bool> {
+    let row = HomeRow::read(view)?.filter(|row| row.statement.home == home);
+    let (Some(row), local) = (row, LocalRow::read(view)?) else { return Ok(false) };
+    if home.cluster == context.origin.cluster {
+        return Ok(row.is_open(context.origin.incarnation));
+    }
+    let Some(peers) = Peers::read(view, context, home)? else { return Ok(false) };
+    let is_covered =
+        |cluster: ClusterId| cluster == home.cluster || peers.is_stranger(cluster, home.cluster);
+    Ok(!local.is_cut_off() && peers.awaited(&local).into_iter().all(is_covered))
 }
 
 pub(crate) fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {
