@@ -1,0 +1,41 @@
+"""One region's Celery worker, and a caller that waits for results, until they are killed."""
+
+import itertools
+import os
+import subprocess
+import sys
+import time
+
+from celery.exceptions import CeleryError
+from celery_job import app
+from kombu.exceptions import KombuError
+from ledger import REGION, new_job, record
+from redis import RedisError
+
+
+@app.task(name="echo")
+def echo(job):
+    record("ran", job)
+    time.sleep(0.3)  # a result that is already stored would be found without the subscription
+    return job
+
+
+if __name__ == "__main__":
+    command = [sys.executable, "-m", "celery", "--app", "forwarding_celery", "worker"]
+    command += ["--concurrency", "1", "--hostname", REGION, "--queues", f"{REGION},shared"]
+    worker = subprocess.Popen(command)
+    for queue in itertools.cycle(os.environ["QUEUES"].split(",")):
+        # Without broker_channel_error_retry, an error reply to a fetch stops the worker.
+        if worker.poll() is not None:
+            record("exited", REGION)
+            worker = subprocess.Popen(command)
+        job = new_job(queue)
+        try:
+            result = echo.apply_async((job,), queue=queue, task_id=job)
+            record("added", job)
+            if queue != "kept":
+                record("answered", result.get(timeout=5))
+        # The result backend raises RuntimeError when its attempts to reconnect have failed.
+        except (CeleryError, KombuError, RedisError, RuntimeError) as error:
+            print(repr(error), flush=True)
+        time.sleep(0.1)
