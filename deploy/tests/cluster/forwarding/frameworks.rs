@@ -4,13 +4,13 @@
 //! which is a file, so the evidence does not depend on the store. A job's name is
 //! `PRODUCER:QUEUE:MILLISECONDS`.
 
+use super::{REGIONS, await_standby, await_writes};
 use crate::harness::{Demo, Redis, alone, eventually};
 use crate::redis::frameworks::Program;
 use flotilla_base::clock::wall_ms;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-const REGIONS: [&str; 2] = ["east", "west"];
 /// The home's workers win most jobs of `shared`, so each region also serves a queue of its own.
 /// No worker serves `kept`, so only the store could lose its jobs.
 const QUEUES: &str = "east,west,shared,kept";
@@ -200,6 +200,8 @@ fn queues_and_a_lock_work_in_both_regions_through_a_switchover_and_a_killed_home
         demo.does(&["namespace", "publish", "default", "mesh", "--cluster", cluster]);
     }
     demo.moves_home(&["namespace", "home", "default", "west"]);
+    await_standby(&demo, "east", "default", "west");
+    REGIONS.iter().for_each(|region| await_writes(&demo, region));
     let applications = [Framework::BullMq, Framework::Celery, Framework::Sidekiq, Framework::Lock]
         .map(|framework| Application::start(&demo, framework));
     all_make_progress(&applications, &REGIONS, "the start");
