@@ -10,6 +10,7 @@ mod definitions;
 mod disk;
 mod drain;
 mod embedding;
+mod forwarding;
 mod group_metrics;
 mod groups;
 mod holds;
@@ -217,10 +218,15 @@ impl Node {
             server.report_version(version);
         }
         let extra_ports = start_discovery(&server, &settings).await?;
+        let forwarder = start_forwarding(&server, &settings, &router).await?;
         let (resp, cluster_resp) = listen_for_clients(&server, config, &routes).await?;
         let rpc = match &tls {
             Some(tls) => {
-                let service = rpc_service(&routes, &raft, &router, &integrity);
+                let service = Arc::new(forwarding::ForwardingService {
+                    others: rpc_service(&routes, &raft, &router, &integrity),
+                    router: forwarder,
+                    clients: server.direct(),
+                });
                 let server = bind_rpc(config, tls, service, &raft_handle).await?;
                 server.limit_connections(open_files.incoming);
                 Some(server)
@@ -432,7 +438,6 @@ async fn start_discovery(
         sentinel: sentinel_port.is_some(),
         cluster: cluster_follows_home,
     });
-    let host = settings.config.listen.resp.rsplit_once(':').map_or("", |(host, _)| host);
     let mut bound = Vec::new();
     for (what, port, persona, extra) in [
         ("sentinel_port", sentinel_port, Persona::Sentinel, ExtraPort::Sentinel),
@@ -444,12 +449,32 @@ async fn start_discovery(
         ),
     ] {
         let Some(port) = port else { continue };
-        let address = format!("{host}:{port}");
+        let address = beside_plain_port(&settings.config, port);
         let local = server.listen_as(ClientPort::Plain, persona, &address).await;
         let local = local.map_err(|source| StartError::Listen { address, what, source })?;
         bound.push((extra, local.port()));
     }
     Ok(bound)
+}
+
+/// Opens the forwarding port if the node has one, and then returns the router.
+async fn start_forwarding(
+    server: &Server,
+    settings: &Settings,
+    router: &Arc<Router>,
+) -> Result<Option<Arc<Router>>, StartError> {
+    let Some(port) = settings.options.forwarding_port else { return Ok(None) };
+    let (address, what) = (beside_plain_port(&settings.config, port), "forwarding_port");
+    let local = server.listen_forwarding(router.clone(), &address).await;
+    let local = local.map_err(|source| StartError::Listen { address, what, source })?;
+    tracing::info!(address = %local, "the forwarding port is open");
+    Ok(Some(router.clone()))
+}
+
+/// The address of another port on the host of `listen.resp`.
+fn beside_plain_port(config: &Config, port: u16) -> String {
+    let host = config.listen.resp.rsplit_once(':').map_or("", |(host, _)| host);
+    format!("{host}:{port}")
 }
 
 /// Opens the RESP ports. Returns the addresses of the plain port and the cluster port.

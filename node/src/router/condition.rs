@@ -42,6 +42,24 @@ impl RoutingTable {
         map: &ClusterMap,
         namespace: &NamespaceInfo,
     ) -> Option<(ClusterId, Condition)> {
+        self.observe_home(map, namespace).map(|(home, condition)| (home.cluster, condition))
+    }
+
+    /// As [`RoutingTable::writability`] for a namespace that has a home, with its assignment.
+    pub(super) fn home_and_writability(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+    ) -> Option<(Home, Writability)> {
+        let (home, condition) = self.observe_home(map, namespace)?;
+        Some((home, writability((home.cluster, condition))))
+    }
+
+    fn observe_home(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+    ) -> Option<(Home, Condition)> {
         let assigned = map.home_of(namespace.id)?;
         // The map learns of a new home last, and not at all while PD is down.
         let (rows, reports) = (self.home_rows(map, namespace.id), self.peer_nodes.reports(map));
@@ -58,7 +76,7 @@ impl RoutingTable {
         note_rows(&mut it, map.cluster, home, &rows);
         it.note(Defect::Opening, home.cluster == map.cluster && is_unconfirmed);
         it.note(Defect::Loading, namespace.options.from_peers);
-        Some((home.cluster, it))
+        Some((home, it))
     }
 
     /// Whether readers may be sent to a standby: this cluster, or at the home one of its peers.

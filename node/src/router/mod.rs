@@ -15,6 +15,7 @@
 //!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
 //! * A blocking command is re-executed as often as needed; see `wait`.
+//! * The writes of a forwarding port follow the home of their namespace; see `forwarding`.
 //! * Commands that a split of their namespace interrupts are planned again; see `replan`.
 //!
 //! A command that waits for a large write is retried for up to an hour. A node without a replica of
@@ -29,6 +30,7 @@ mod directory;
 mod exec;
 mod failures;
 mod feed;
+pub(crate) mod forwarding;
 mod full_disks;
 mod leaders;
 mod leases;
@@ -373,7 +375,7 @@ impl Backend for Router {
         command: Command,
         blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>> {
-        Box::pin(self.wait_for(session, command, blocked))
+        Box::pin(self.wait_for(session, command, blocked, wait::Popping::Here))
     }
 
     fn may_queue(&self, session: SessionView, command: &Command) -> Result<(), Reply> {

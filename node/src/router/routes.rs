@@ -8,6 +8,7 @@ use crate::router::commands::script_cache::ScriptCache;
 use crate::router::commands::shard_keys::ClusterPortSetting;
 use crate::router::condition::HomeRows;
 use crate::router::definition_waits::Awaited;
+use crate::router::forwarding::Forwarding;
 use crate::router::mixed_slots::MixedCounts;
 use crate::router::peer_nodes::PeerNodes;
 use crate::router::policies::Policies;
@@ -76,6 +77,7 @@ pub struct RoutingTable {
     pub(super) wait_limits: WaitLimits,
     pub(super) peer_nodes: PeerNodes,
     pub(super) home_rows: HomeRows,
+    pub(crate) forwarding: Forwarding,
     /// The requests that have mixed slots, by namespace and command.
     pub(crate) mixed_slots: MixedCounts,
     /// Notified when a new map shows that a namespace has been split.
@@ -128,6 +130,7 @@ impl RoutingTable {
             wait_limits: WaitLimits::default(),
             peer_nodes: PeerNodes::default(),
             home_rows: HomeRows::default(),
+            forwarding: Forwarding::default(),
             mixed_slots: MixedCounts::default(),
             swaps: Notify::new(),
             new_learners: Notify::new(),

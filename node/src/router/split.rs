@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// A command or transaction without keys is executed by the group of this slot.
-const KEYLESS_SLOT: Slot = Slot(0);
+pub(super) const KEYLESS_SLOT: Slot = Slot(0);
 
 /// One group's part of a command.
 pub struct Part<C = Command> {

@@ -42,6 +42,15 @@ const POLL_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// Polls that this node may have in flight to other nodes: the call limit of one connection.
 pub const POLLS_FORWARDED_MAX: usize = IN_FLIGHT_CALLS_MAX;
 
+/// Where a woken client's command is executed. It always waits in its own cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Popping {
+    /// In this cluster, so the wait ends with an error if the home leaves.
+    Here,
+    /// In the home, wherever that is.
+    AtHome,
+}
+
 enum PollResult {
     /// The command should be retried on this key.
     Ready(Bytes),
@@ -105,6 +114,7 @@ impl Router {
         session: SessionView,
         command: Command,
         mut blocked: BlockedClient,
+        popping: Popping,
     ) -> Option<Reply> {
         let awaited = match Awaited::of(&command) {
             Ok(awaited) if awaited.keys.len() > WAIT_KEYS_MAX => return Some(too_many_keys()),
@@ -150,7 +160,7 @@ impl Router {
             let poll = unconstrained(async {
                 match ready {
                     Some(key) => PollResult::Ready(key),
-                    None => self.poll(session, &waiting.awaited.keys, wait, hint).await,
+                    None => self.poll(session, &waiting.awaited.keys, wait, hint, popping).await,
                 }
             });
             let polled = tokio::select! {
@@ -184,7 +194,7 @@ impl Router {
                 PollResult::Ready(key) => {
                     waiting.admitted = true;
                     waiting.backoff.reset();
-                    match self.try_key(session, &waiting.command, &key).await {
+                    match self.try_key(session, &waiting.command, &key, popping).await {
                         None => continue,
                         // Definitely not applied: poll the next leader.
                         Some(reply) if reply.is_try_again() => waiting.pause(None),
@@ -223,6 +233,7 @@ impl Router {
         keys: &[Bytes],
         wait: Wait,
         hint: Option<String>,
+        popping: Popping,
     ) -> PollResult {
         let Some(map) = self.routes.map() else { return PollResult::NoLeader(None) };
         let routing = map.routing(session.namespace);
@@ -236,14 +247,15 @@ impl Router {
         };
         let result = match self.routes.leader(&map, group, hint.as_deref()) {
             Target::Unknown => return PollResult::NoLeader(None),
-            Target::Local(leader) => leader.wait(wait).await,
+            Target::Local(leader) if popping == Popping::Here => leader.wait(wait).await,
+            Target::Local(leader) => leader.wait_anywhere(wait).await,
             Target::Node(node) if self.routes.redirects(&map, session, group) => {
                 return match moved_to(&map, &node, &self.routes.datacenter) {
                     Some(to) => PollResult::Answer(Reply::error(format!("MOVED {slot} {to}"))),
                     None => PollResult::NoLeader(None),
                 };
             }
-            Target::Node(node) => match self.forward_poll(group, &node, wait).await {
+            Target::Node(node) => match self.forward_poll(group, &node, wait, popping).await {
                 Ok(result) => result,
                 Err(polled) => return polled,
             },
@@ -265,6 +277,7 @@ impl Router {
         group: GroupId,
         node: &str,
         wait: Wait,
+        popping: Popping,
     ) -> Result<WaitResult, PollResult> {
         let elsewhere = || PollResult::NoLeader(None);
         let client = self.routes.client(Role::Node, node).ok_or_else(elsewhere)?;
@@ -276,7 +289,8 @@ impl Router {
         })?;
         let deadline = wait.max + POLL_GRACE;
         let payload = WaitRequest { group, wait }.encode();
-        let called = client.call(Class::Wait, kinds::WAIT, payload, deadline).await;
+        let kind = if popping == Popping::Here { kinds::WAIT } else { kinds::WAIT_ANYWHERE };
+        let called = client.call(Class::Wait, kind, payload, deadline).await;
         let answer = called.map_err(|_| elsewhere())?;
         WaitResult::decode(&answer).map_err(|_| elsewhere())
     }
@@ -287,8 +301,13 @@ impl Router {
         session: SessionView,
         command: &Command,
         key: &Bytes,
+        popping: Popping,
     ) -> Option<Reply> {
-        let reply = self.once(session, Awaited::narrowed(command, key)).await;
+        let narrowed = Awaited::narrowed(command, key);
+        let reply = match popping {
+            Popping::Here => self.once(session, narrowed).await,
+            Popping::AtHome => self.pop_at_home(session, narrowed).await,
+        };
         match &reply {
             Reply::Null | Reply::NullArray => None, // another client took the element
             Reply::Error(line)

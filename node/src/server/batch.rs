@@ -8,6 +8,7 @@
 
 mod admin;
 mod deletions;
+mod forwarding;
 mod provisional;
 mod pushes;
 mod regions;
@@ -15,12 +16,14 @@ mod replies;
 mod search;
 mod transactions;
 
+pub(crate) use deletions::deletes_in_bulk;
 pub(super) use replies::Answer;
 
 use super::backend::{ClientPort, SessionView};
 use super::batch_limits::{BatchLimits, Executed, out_of_memory};
 use super::blocked::{BlockedClient, Ended};
-use super::deadline::Deadline;
+use super::deadline::{Deadline, within_deadline};
+use super::forwarding::needs_home;
 use super::local;
 use super::scripting;
 use super::session::{Session, Silence};
@@ -81,6 +84,7 @@ pub(super) struct Batch<'s, S> {
     /// Further requests of the batch follow the current one.
     has_more: bool,
     provisional: ProvisionalReplies,
+    outgoing: forwarding::Outgoing,
 }
 
 /// A connection's sub-batch size. It shrinks when replies are large.
@@ -126,6 +130,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             subscribes_later: false,
             has_more: false,
             provisional: ProvisionalReplies::default(),
+            outgoing: forwarding::Outgoing::default(),
         }
     }
 
@@ -242,7 +247,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if command.spec.family == Family::Search {
                 return Box::pin(self.search(command)).await;
             }
-            if deletions::deletes_in_bulk(&command) {
+            if deletes_in_bulk(&command) {
                 Box::pin(self.note_deletion(&command)).await;
             }
             if command.is_clean() {
@@ -348,7 +353,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let (shared, record) = (self.session.shared.clone(), self.session.record.clone());
         record.update(|state| state.command = command.spec.name);
         let blocked = BlockedClient::begin(shared.clone(), record.clone());
-        let mut served = shared.backend.clone().wait(view, command.clone(), blocked);
+        let mut served = match self.session.is_forwarding() && needs_home(&command) {
+            true => shared.forwarder().wait_for_home(view, command.clone(), blocked),
+            false => shared.backend.clone().wait(view, command.clone(), blocked),
+        };
         let (mut users, mut denial) = (shared.users.watch(), None);
         users.mark_changed(); // they may have changed since the command was authorized
         while self.end.is_none() && denial.is_none() {
@@ -386,9 +394,13 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let mut sub_batch = VecDeque::from(std::mem::take(&mut self.sub_batch));
         let mut slots = std::mem::take(&mut self.slots).into_iter();
         while slots.len() > 0 && self.end.is_none() {
-            let part: Vec<Command> = match self.session.sub_batch_size.0 {
-                size if size < sub_batch.len() => sub_batch.drain(..size).collect(),
-                _ => std::mem::take(&mut sub_batch).into(),
+            let mut size = self.session.sub_batch_size.0;
+            if self.session.is_forwarding() {
+                size = forwarding::part_size(&sub_batch, size);
+            }
+            let part: Vec<Command> = match size < sub_batch.len() {
+                true => sub_batch.drain(..size).collect(),
+                false => std::mem::take(&mut sub_batch).into(),
             };
             let Executed { mut replies, postponed, commands: executed } =
                 self.execute_sub_batch(part).await;
@@ -447,11 +459,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if sub_batch.is_empty() {
             return answered(Vec::new());
         }
+        if self.session.is_forwarding() && needs_home(&sub_batch[0]) {
+            return Box::pin(self.forward_commands(sub_batch)).await;
+        }
         let view = match self.session.view() {
             Ok(view) => view,
             Err(reply) => return answered(vec![reply; commands]),
         };
-        let view = forwarding(view, &sub_batch[0]);
+        let view = view_for(view, &sub_batch[0]);
         let writes = sub_batch.iter().any(|command| command.spec.is_write());
         if writes {
             self.note_write();
@@ -500,24 +515,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
 }
 
 /// Cluster clients send PUBLISH to any node and expect no redirection, so it is forwarded.
-fn forwarding(view: SessionView, command: &Command) -> SessionView {
+fn view_for(view: SessionView, command: &Command) -> SessionView {
     if command.spec.id == Id::Publish {
         SessionView { door: ClientPort::Plain, ..view }
     } else {
         view
-    }
-}
-
-/// Runs `work` within the deadline. The error is the reply if it cannot start or finish in time.
-async fn within_deadline<T>(
-    deadline: Option<Deadline>,
-    work: impl Future<Output = T>,
-    writes: bool,
-) -> Result<T, Reply> {
-    let Some(deadline) = deadline else { return Ok(work.await) };
-    match deadline.refusal() {
-        Some(refusal) => Err(refusal),
-        None => deadline.limit(work).await.ok_or_else(|| Deadline::missed(writes)),
     }
 }
 

@@ -81,10 +81,12 @@ impl BatchLimits {
 
     /// Limits for replies whose commands have been executed already: only memory counts.
     pub fn of_memory(memory: Arc<ReplyMemory>) -> BatchLimits {
-        BatchLimits {
-            kind: Kind::Mixed(usize::MAX),
-            ..BatchLimits::new(&[], 0, Some(memory), None)
-        }
+        BatchLimits::of_writes(usize::MAX, Some(memory))
+    }
+
+    /// Limits without a deadline, for requests of which none can be postponed.
+    pub(crate) fn of_writes(bytes_max: usize, memory: Option<Arc<ReplyMemory>>) -> BatchLimits {
+        BatchLimits { kind: Kind::Mixed(bytes_max), ..BatchLimits::new(&[], 0, memory, None) }
     }
 
     /// The reply deadline, if there is one.
@@ -104,10 +106,7 @@ impl BatchLimits {
             Kind::Reads if bytes > REPLY_BYTES_MAX || self.postponing.load(Relaxed) => {
                 Some(self.postpone())
             }
-            Kind::Mixed(max) if bytes > max => Some(Reply::error(
-                "ERR not executed: the earlier replies in this pipeline are too large \
-                 (limits.output_bytes_max); send fewer commands at once",
-            )),
+            Kind::Mixed(max) if bytes > max => Some(pipeline_too_large()),
             _ => None,
         }
     }
@@ -184,6 +183,14 @@ impl BatchLimits {
         replies.truncate(answered);
         Executed { replies, postponed: commands.split_off(answered), commands }
     }
+}
+
+/// The reply to a command that follows too many bytes of replies in a batch that writes.
+pub(crate) fn pipeline_too_large() -> Reply {
+    Reply::error(
+        "ERR not executed: the earlier replies in this pipeline are too large \
+         (limits.output_bytes_max); send fewer commands at once",
+    )
 }
 
 /// The reply to a read for which no memory could be found.

@@ -5,8 +5,10 @@ use super::memory::Charge;
 use super::session::Session;
 use super::socket::{ClientSocket, End, UNREAD_BYTES_MAX};
 use bytes::Bytes;
+use flotilla_protocol::command::lookup;
 use flotilla_protocol::resp::{ProtocolError, Reply, RequestReader};
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +16,11 @@ use tokio_util::sync::CancellationToken;
 /// empty would monopolize its thread: Tokio's cooperative budget does not apply on the executor
 /// that commands share with Raft.
 const YIELD_STEPS: usize = 128;
+/// Clients and networks split a pipeline into pieces of at least this size.
+const PIECE_BYTES_MIN: usize = 1024;
+/// How long the forwarding port waits for the next piece, and how often.
+const PIECE_WAIT: Duration = Duration::from_millis(1);
+const PIECE_WAITS_MAX: usize = 4;
 
 /// Serves one client until either side closes the connection.
 pub(super) async fn serve<S>(stream: S, session: Session, charge: Charge, stop: CancellationToken)
@@ -76,7 +83,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Box::pin(Batch::new(&mut self.session, &mut self.socket, stop).write_pushes()).await?;
         }
         self.session.check_home()?;
-        let (requests, error) = self.take_batch();
+        let mut requests = Vec::new();
+        let mut error = self.take_batch(&mut requests).err();
+        if self.session.is_forwarding() && error.is_none() && self.may_be_cut_short(&requests) {
+            error = Box::pin(self.complete_pipeline(&mut requests)).await.err();
+        }
         if requests.is_empty() && error.is_none() {
             let queued = self.session.transaction.bytes();
             return self.socket.read(self.reader.needed(), queued, stop).await;
@@ -128,23 +139,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Parses complete requests from the buffer, and returns any protocol error that follows them.
-    fn take_batch(&mut self) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
-        let mut requests = Vec::new();
+    fn take_batch(&mut self, requests: &mut Vec<Vec<Bytes>>) -> Result<(), ProtocolError> {
         let bytes = &mut self.socket.batch_bytes;
         // Before authentication, parse one request at a time: AUTH raises the size limit of the
         // next.
         let count_max = if self.session.authenticated { COMMANDS_MAX } else { 1 };
         while requests.len() < count_max && *bytes < BATCH_BYTES_MAX {
-            match self.reader.next(&mut self.socket.input.buffer) {
-                Ok(Some(args)) => {
-                    *bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
-                    requests.push(args);
-                }
-                Ok(None) => break,
-                Err(error) => return (requests, Some(error)),
+            let Some(args) = self.reader.next(&mut self.socket.input.buffer)? else { break };
+            *bytes += args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum::<usize>();
+            requests.push(args);
+        }
+        Ok(())
+    }
+
+    /// Whether these requests go to another cluster, and may be only the start of a pipeline.
+    fn may_be_cut_short(&self, requests: &[Vec<Bytes>]) -> bool {
+        let mut specs = requests.iter().filter_map(|words| lookup(words.first()?));
+        (PIECE_BYTES_MIN..BATCH_BYTES_MAX).contains(&self.socket.batch_bytes)
+            && requests.len() < COMMANDS_MAX
+            && (requests.len() > 1 || !self.socket.input.buffer.is_empty())
+            && self.session.shared.departures.includes(&self.session.namespace)
+            && specs.any(|spec| spec.is_write())
+    }
+
+    /// Adds the requests that follow within moments, which would otherwise cost a round trip.
+    async fn complete_pipeline(
+        &mut self,
+        requests: &mut Vec<Vec<Bytes>>,
+    ) -> Result<(), ProtocolError> {
+        for _ in 0..PIECE_WAITS_MAX {
+            let before = self.socket.input.buffer.len();
+            // This buffers input. The next read reports a close again.
+            let _ = tokio::time::timeout(PIECE_WAIT, self.socket.await_close()).await;
+            let has_grown = self.socket.input.buffer.len() > before;
+            self.take_batch(requests)?;
+            if !has_grown || !self.may_be_cut_short(requests) {
+                break;
             }
         }
-        (requests, None)
+        Ok(())
     }
 
     /// Updates the state shown by CLIENT LIST. The command name is set later, when it is parsed.

@@ -60,6 +60,19 @@ impl Deadline {
     }
 }
 
+/// Runs `work` within the deadline. The error is the reply if it cannot start or finish in time.
+pub(crate) async fn within_deadline<T>(
+    deadline: Option<Deadline>,
+    work: impl Future<Output = T>,
+    writes: bool,
+) -> Result<T, Reply> {
+    let Some(deadline) = deadline else { return Ok(work.await) };
+    match deadline.refusal() {
+        Some(refusal) => Err(refusal),
+        None => deadline.limit(work).await.ok_or_else(|| Deadline::missed(writes)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -110,6 +110,18 @@ impl Direct {
         permit.map(|permit| ConnectionSlot { _permit: permit })
     }
 
+    /// Makes a shutdown wait for a write of another cluster, or says why none may start.
+    pub(crate) fn track_write(&self) -> Result<TaskTrackerToken, &'static str> {
+        let tracked = self.tasks.token();
+        if self.stop.is_cancelled() {
+            Err("its nodes are stopping")
+        } else if self.shared.pause.may_be_on() && self.shared.pause.holds(true).is_some() {
+            Err("CLIENT PAUSE holds its writes")
+        } else {
+            Ok(tracked)
+        }
+    }
+
     /// Logs in and selects the namespace. The error is a reply, as in all methods of [`Call`].
     pub(crate) fn open(&self, caller: &Caller) -> Result<Call, Reply> {
         // In this order, a shutdown either refuses the call or waits for it.

@@ -6,6 +6,7 @@ use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
 use super::connection::serve;
 use super::discovery::{self, Departures, Following, Monitor, Persona};
+use super::forwarding::Forwarder;
 use super::input::RESERVED_FACTOR;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
@@ -54,6 +55,7 @@ pub(super) struct Shared {
     pub(super) departures: Departures,
     pub(super) sentinel: Monitor,
     following: OnceLock<Following>,
+    forwarder: OnceLock<Arc<dyn Forwarder>>,
     redis_version: OnceLock<String>,
     pub(super) users: Arc<Users>,
     pub(super) acl_log: AclLog,
@@ -75,6 +77,11 @@ impl Shared {
     /// The Redis version that HELLO and INFO report.
     pub(super) fn redis_version(&self) -> &str {
         self.redis_version.get().map_or(flotilla_script::REDIS_VERSION, String::as_str)
+    }
+
+    /// Only for connections of the forwarding port.
+    pub(super) fn forwarder(&self) -> Arc<dyn Forwarder> {
+        self.forwarder.get().expect("the port is opened with its forwarder").clone()
     }
 
     pub(super) fn following(&self) -> Following {
@@ -104,6 +111,7 @@ impl Shared {
             departures: Departures::default(),
             sentinel: Monitor::default(),
             following: OnceLock::new(),
+            forwarder: OnceLock::new(),
             redis_version: OnceLock::new(),
             users,
             acl_log: AclLog::default(),
@@ -192,6 +200,16 @@ impl Server {
         let local = self.listen_as(client_port, Persona::Node, address).await?;
         self.shared.ports.lock()[client_port as usize] = local.port();
         Ok(local)
+    }
+
+    /// Opens the forwarding port.
+    pub(crate) async fn listen_forwarding(
+        &self,
+        forwarder: Arc<dyn Forwarder>,
+        address: &str,
+    ) -> io::Result<SocketAddr> {
+        self.shared.forwarder.get_or_init(|| forwarder);
+        self.listen_as(ClientPort::Plain, Persona::Forwarding, address).await
     }
 
     /// Opens a further port.

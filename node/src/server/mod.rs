@@ -36,6 +36,7 @@ mod deadline;
 pub(crate) mod direct;
 pub(crate) mod discovery;
 pub(crate) mod failures;
+pub(crate) mod forwarding;
 mod histogram;
 mod input;
 mod listener;
@@ -62,11 +63,14 @@ mod written;
 
 pub(crate) use backend::SCRIPT_TIME_LIMIT_NAMES;
 pub use backend::{Backend, ClientPort, SessionView};
+pub(crate) use batch::deletes_in_bulk;
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
+pub(crate) use batch_limits::pipeline_too_large;
 pub use batch_limits::{BatchLimits, Executed};
 pub use blocked::{BlockedClient, Ended};
 pub use config::{CLIENTS_MEMORY_MAX, REQUEST_BYTES_MAX, ServerConfig, ServerConfigError};
 pub use deadline::Deadline;
+pub(crate) use deadline::within_deadline;
 pub use flotilla_group::messages::transaction::TRANSACTION_COMMANDS_MAX;
 pub(crate) use listener::REFUSALS_MAX;
 pub use listener::Server;
@@ -75,6 +79,7 @@ pub use memory::{Budget, ReplyMemory};
 pub(crate) use presence::{Presence, Sender};
 pub use push::{Demand, Hub, Progress, Space, space_of};
 pub(crate) use transaction::FOREIGN_GROUP;
+pub(crate) use written::other_databases;
 
 // Former names, for programs written against releases 0.1.0 and 0.2.0.
 pub use self::{BatchLimits as RunLimits, BlockedClient as Patience, ClientPort as Door};

@@ -14,6 +14,7 @@ use super::transaction::Pending;
 use super::written::Written;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
+use flotilla_topology::api::Home;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::routing::Routing;
 use std::sync::Arc;
@@ -55,6 +56,8 @@ pub(super) struct Session {
     pub(super) noted_delete: Option<(NamespaceId, Instant)>,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
+    /// On the forwarding port, the assignment under which its oldest watch began.
+    pub(super) watched_home: Option<Home>,
     /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
@@ -91,6 +94,7 @@ impl Session {
             noted_delete: None,
             silence: Silence::Off,
             transaction: Pending::default(),
+            watched_home: None,
             closing: false,
             sub_batch_size: SubBatchSize::default(),
             pushes: None,
@@ -103,6 +107,12 @@ impl Session {
     #[inline]
     pub(super) fn is_sentinel(&self) -> bool {
         self.persona == Persona::Sentinel
+    }
+
+    /// Whether it is a connection to the forwarding port.
+    #[inline]
+    pub(super) fn is_forwarding(&self) -> bool {
+        self.persona == Persona::Forwarding
     }
 
     /// RESET: restores the initial state, except for the client library's name and version.

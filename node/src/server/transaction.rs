@@ -85,6 +85,11 @@ impl Pending {
         self.queue.is_some()
     }
 
+    /// Whether any key is watched.
+    pub(super) fn has_watches(&self) -> bool {
+        !self.watches.is_empty()
+    }
+
     /// The commands queued since MULTI.
     pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
         let all = self.queue.iter().flat_map(|queue| &queue.commands);

@@ -33,14 +33,7 @@ impl Written {
 
     /// Notes the databases that a command writes besides the selected namespace.
     pub(super) fn note_targets(&mut self, command: &Command) {
-        let number = |arg: &[u8]| std::str::from_utf8(arg).ok()?.parse::<i64>().ok();
-        let numbers: Vec<i64> = match command.spec.id {
-            Id::FlushAll => (0..i64::from(DATABASES)).collect(),
-            Id::Move => number(&command.args[2]).into_iter().collect(),
-            Id::Copy => command.args[3..].iter().filter_map(|arg| number(arg)).collect(),
-            _ => return,
-        };
-        self.others.extend(numbers.into_iter().filter_map(database_name).map(str::to_owned));
+        self.others.extend(other_databases(command).into_iter().map(str::to_owned));
     }
 
     /// Notes whether any of these commands changes keys. A script is assumed to if it declares one.
@@ -65,6 +58,18 @@ impl Written {
     pub(super) fn includes(&self, namespace: &str) -> bool {
         self.others.contains(namespace)
     }
+}
+
+/// The databases that a command may write besides the selected namespace.
+pub(crate) fn other_databases(command: &Command) -> Vec<&'static str> {
+    let number = |arg: &[u8]| std::str::from_utf8(arg).ok()?.parse::<i64>().ok();
+    let numbers: Vec<i64> = match command.spec.id {
+        Id::FlushAll => (0..i64::from(DATABASES)).collect(),
+        Id::Move => number(&command.args[2]).into_iter().collect(),
+        Id::Copy => command.args[3..].iter().filter_map(|arg| number(arg)).collect(),
+        _ => Vec::new(),
+    };
+    numbers.into_iter().filter_map(database_name).collect()
 }
 
 #[cfg(test)]

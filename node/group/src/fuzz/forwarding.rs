@@ -2,7 +2,7 @@
 
 use crate::fuzz::sample::{GROUP, ORIGIN, statement};
 use crate::fuzz::{sample_commands, sample_mark};
-use crate::messages::forwarding::{ANY_GROUP, ForwardAnswer, ForwardRequest, Step, StepOutcome};
+use crate::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use crate::messages::marks::EarlierWritesRequest;
 use crate::messages::relay::{RelayRequest, Relayed};
 use crate::messages::token::Token;
@@ -35,7 +35,7 @@ pub(super) fn targets() -> Vec<Target> {
 fn requests() -> Vec<ForwardRequest> {
     let set = sample_commands().swap_remove(1);
     let since = WatchStart { term: 3, run: 4, change: 5, end_ms: 6 };
-    let watches = vec![Watch { group: ANY_GROUP, key: "key".into(), since }];
+    let watches = vec![Watch { group: GROUP, key: "key".into(), since }];
     let transaction = Transaction { watches, then: vec![set.clone()], ..Transaction::default() };
     let plain = ForwardRequest {
         namespace: "jobs".into(),

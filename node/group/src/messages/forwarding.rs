@@ -21,12 +21,9 @@ pub enum Step {
     Command(Command),
     /// WATCH of these keys.
     Watch(Vec<Bytes>),
-    /// EXEC or TXN. Its watches name no group: the home finds that by their keys.
+    /// EXEC or TXN. All its watches get the group of the first, which is the oldest.
     Transaction(Box<Transaction>),
 }
-
-/// Stands for the group of a forwarded watch. Its term and proposer number identify the leader.
-pub const ANY_GROUP: GroupId = GroupId(0);
 
 impl Step {
     /// The commands that it may execute.
@@ -58,11 +55,17 @@ impl Step {
 wire! { enum Step, "a command (0), a watch (1) or a transaction (2)" {
     0 => Command(command: methods(Command::to_wire, Command::from_wire)),
     1 => Watch(keys: list(WATCHES_MAX, 1, bytes(usize::MAX))),
-    2 => Transaction(transaction: with(put_transaction, take_boxed_transaction)),
+    2 => Transaction(transaction: with(put_watching, take_watching)),
 }}
 
-fn take_boxed_transaction(input: &mut Decoder<'_>) -> Result<Box<Transaction>, DecodeError> {
-    take_transaction(input, ANY_GROUP).map(Box::new)
+fn put_watching(out: &mut Encoder, transaction: &Transaction) {
+    out.put_group(transaction.watches.first().map_or(GroupId(0), |watch| watch.group));
+    put_transaction(out, transaction);
+}
+
+fn take_watching(input: &mut Decoder<'_>) -> Result<Box<Transaction>, DecodeError> {
+    let group = input.group()?;
+    take_transaction(input, group).map(Box::new)
 }
 
 /// Steps that the home is to execute in order.
@@ -96,11 +99,28 @@ pub enum StepOutcome {
     Final(Reply),
     /// It was not applied, and sending it again keeps its order. If it is not, this is its reply.
     Resend(Reply),
+    /// Its reply, which counts only once the write has arrived in the sender's cluster. The home
+    /// has not waited for `--wait-regions`.
+    Unconfirmed(Reply),
 }
 
-wire! { enum StepOutcome, "a final reply (0) or one to resend (1)" {
+impl StepOutcome {
+    /// The reply, whatever its kind.
+    pub fn reply(&self) -> &Reply {
+        let (Self::Final(reply) | Self::Resend(reply) | Self::Unconfirmed(reply)) = self;
+        reply
+    }
+
+    /// Whether the step is to be sent again.
+    pub fn is_resend(&self) -> bool {
+        matches!(self, StepOutcome::Resend(_))
+    }
+}
+
+wire! { enum StepOutcome, "a final reply (0), one to resend (1) or an unconfirmed one (2)" {
     0 => Final(reply: methods(Reply::to_wire, Reply::from_wire)),
     1 => Resend(reply: methods(Reply::to_wire, Reply::from_wire)),
+    2 => Unconfirmed(reply: methods(Reply::to_wire, Reply::from_wire)),
 }}
 
 /// The home's answer to a [`ForwardRequest`].

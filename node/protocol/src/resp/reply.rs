@@ -128,6 +128,12 @@ impl Reply {
         matches!(self, Reply::Error(line) if line.starts_with(b"TRYAGAIN "))
     }
 
+    /// Whether this is `READONLY`: the command was not applied, since another cluster is the home.
+    #[inline]
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, Reply::Error(line) if line.starts_with(b"READONLY "))
+    }
+
     /// Whether a write with this reply may have changed data. Among errors, only `UNKNOWN` allows
     /// that.
     pub fn may_have_written(&self) -> bool {

@@ -15,7 +15,7 @@ use flotilla_base::codec::Decoder;
 use flotilla_definitions::messages::Kind;
 use flotilla_eval::admission::{require_level_2, require_scripts};
 use flotilla_group::messages::script::{
-    CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, seal,
+    CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, long_body, missing_body, seal,
 };
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::command::{Command, Flags, Id, subcommand};
@@ -25,6 +25,7 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{GroupId, Role};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
+use std::collections::HashMap;
 use std::slice::from_ref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,6 +124,29 @@ impl Router {
             }
             _ => None,
         }
+    }
+
+    /// Caches the scripts that another cluster has sent, and fills in those that it has left out.
+    /// False if no node has one of them.
+    pub(in crate::router) async fn restore_bodies(&self, commands: Vec<&mut Command>) -> bool {
+        // The cache may evict a body before its second call.
+        let (cache, mut sent) = (&self.routes.scripts, HashMap::new());
+        for command in commands {
+            if let Some(digest) = long_body(command) {
+                if cache.get(&digest).is_none() {
+                    cache.insert(Digest::of(&command.args[1]), &command.args[1]);
+                }
+                sent.insert(digest, command.args[1].clone());
+            } else if let Some(digest) = missing_body(command) {
+                let body = match sent.get(&digest).cloned().or_else(|| cache.get(&digest)) {
+                    Some(body) => Ok(body),
+                    None => Box::pin(self.fetch(digest)).await,
+                };
+                let Ok(body) = body else { return false };
+                command.args[1] = body;
+            }
+        }
+        true
     }
 
     fn check_level(&self, session: SessionView, command: &Command) -> Result<(), Reply> {

@@ -16,7 +16,7 @@ pub(super) fn deletes_many_keys(command: &Command) -> bool {
     command.args.len() > BULK_KEYS_MIN && matches!(command.spec.id, Id::Del | Id::Unlink)
 }
 
-pub(super) fn deletes_in_bulk(command: &Command) -> bool {
+pub(crate) fn deletes_in_bulk(command: &Command) -> bool {
     matches!(command.spec.id, Id::FlushDb | Id::FlushAll)
         || command.is_clean()
         || deletes_many_keys(command)
@@ -35,6 +35,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let (peer, state) = (&self.session.record.peer, self.session.record.state());
         let client =
             format!("addr={peer} user={} name={}", state.user(), state.name.escape_ascii());
+        if self.session.is_forwarding() {
+            let datacenter = self.session.shared.backend.datacenter();
+            self.outgoing.deleter = Some(format!("{client} forwarded-from={datacenter}"));
+        }
         self.session.shared.backend.clone().note_deletion(view, command.clone(), client).await;
     }
 }

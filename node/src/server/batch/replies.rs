@@ -4,7 +4,7 @@ use super::Batch;
 use crate::server::batch_limits::BatchLimits;
 use crate::server::memory::FREE_BYTES;
 use crate::server::session::Silence;
-use flotilla_protocol::command::{Command, Spec};
+use flotilla_protocol::command::{Command, Id, Spec};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
 use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -91,7 +91,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                 Some(Slot::Pending { spec, silent }) => {
                     let mut reply = replies.next().expect("as many replies as commands");
                     let mut size = reply.size();
-                    if let Some(error) = self.oversized(size, spec.is_write()) {
+                    let writes = spec.is_write() || spec.id == Id::Exec;
+                    if let Some(error) = self.oversized(size, writes) {
                         (size, reply) = (error.size(), error);
                     }
                     self.session.shared.stats.answered(spec, &reply, took);

@@ -1,9 +1,9 @@
 //! The part of a batch that queues commands after MULTI, and executes WATCH, EXEC and TXN.
 
-use super::{Batch, forwarding, pushes, within_deadline};
+use super::{Batch, forwarding, pushes, view_for, within_deadline};
 use crate::server::backend::{ClientPort, SessionView};
 use crate::server::scripting;
-use crate::server::transaction::is_report;
+use crate::server::transaction::{Closed, is_report};
 use bytes::Bytes;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{Command, Id, is_container, subcommand};
@@ -21,7 +21,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let reply = match known.err().filter(|_| container) {
             Some(error) => self.session.transaction.refused(false, error.reply()),
             None => {
-                let view = self.session.view().map(|view| forwarding(view, &command));
+                let view = self.session.view().map(|view| view_for(view, &command));
                 let backend = &self.session.shared.backend;
                 let may = |command: &Command| backend.may_queue(view?, command);
                 self.session.transaction.queue(command, may)
@@ -33,6 +33,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     /// Executes MULTI, EXEC, DISCARD, WATCH, UNWATCH or TXN.
     pub(super) async fn transaction(&mut self, command: Command) {
+        if command.spec.id == Id::Exec && self.may_defer_exec() {
+            return Box::pin(self.defer_exec(command)).await;
+        }
         let open = self.session.transaction.is_open();
         // Commands that go to a group must execute after all earlier ones.
         let queued = open && matches!(command.spec.id, Id::Unwatch | Id::Txn | Id::Watch);
@@ -79,8 +82,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             Ok(keys) => keys,
             Err(reply) => return reply,
         };
-        let watch = self.session.shared.backend.clone().watch(view, keys);
-        let watched = within_deadline(self.deadline(), watch, false).await.and_then(|done| done);
+        let watched = if self.session.is_forwarding() {
+            Box::pin(self.forward_watch(view, keys)).await
+        } else {
+            let watch = self.session.shared.backend.clone().watch(view, keys);
+            within_deadline(self.deadline(), watch, false).await.flatten()
+        };
         self.session.transaction.watched(view.namespace, watched)
     }
 
@@ -101,9 +108,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             }),
             Err(reply) => return reply,
         };
-        for (index, command) in closed.scripts() {
-            closed.prepared(index, scripting::prepare(self.session, command).await);
-        }
+        self.prepare_scripts(&mut closed).await;
         let view = self.session.view();
         let reply = match closed.transaction(view.as_ref().ok().map(|view| view.namespace)) {
             None => Reply::Array(Vec::new()),
@@ -143,6 +148,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         Reply::Array(replies)
     }
 
+    pub(super) async fn prepare_scripts(&mut self, closed: &mut Closed) {
+        for (index, command) in closed.scripts() {
+            closed.prepared(index, scripting::prepare(self.session, command).await);
+        }
+    }
+
     async fn txn(&mut self, args: &[Bytes]) -> Reply {
         match (Transaction::parse(args), self.session.view()) {
             (Err(reply), _) | (_, Err(reply)) => reply,
@@ -176,6 +187,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.note_write();
         if let Some(pushes) = &mut self.session.pushes {
             transaction.commands().for_each(|command| pushes.before_executing(command));
+        }
+        if self.session.is_forwarding() && forwarding::is_for_home(&transaction) {
+            return Box::pin(self.forward_transaction(view, transaction)).await;
         }
         if view.door == ClientPort::Cluster && transaction.keys().next().is_none() {
             view.door = ClientPort::Plain; // there is no slot to redirect the client by

@@ -16,6 +16,7 @@
 use super::switches::CHANNEL;
 use super::{Persona, Writability};
 use crate::server::backend::ClientPort;
+use crate::server::forwarding;
 use crate::server::listener::Shared;
 use crate::server::session::Session;
 use crate::server::socket::End;
@@ -162,8 +163,10 @@ impl Session {
     /// Redirects or refuses a command that belongs in another region. The error is its reply.
     #[inline]
     pub(in crate::server) fn check_region(&mut self, command: &Command) -> Result<(), Reply> {
-        if self.persona == Persona::Replica {
-            self.check_replica_read(command)?;
+        match self.persona {
+            Persona::Replica => self.check_replica_read(command)?,
+            Persona::Forwarding => return forwarding::admit(command),
+            Persona::Node | Persona::Sentinel => {}
         }
         match (self.client_port, command.spec.id) {
             (ClientPort::Cluster, _) => self.redirection(command).map_or(Ok(()), Err),
@@ -191,7 +194,7 @@ impl Session {
     /// Notes a reply with the error code `READONLY`.
     #[inline]
     pub(in crate::server) fn note_reply(&mut self, reply: &Reply) {
-        if matches!(reply, Reply::Error(line) if line.starts_with(b"READONLY ")) {
+        if reply.is_read_only() {
             self.conduct.refused = Some((self.namespace.clone(), Instant::now()));
         }
     }
@@ -201,7 +204,8 @@ impl Session {
     pub(in crate::server) fn check_home(&self) -> Result<(), End> {
         let is_concerned =
             self.record.outlived_home.load(Ordering::Acquire) || self.conduct.refused.is_some();
-        if is_concerned && self.has_left(|_| true) { Err(CLOSED) } else { Ok(()) }
+        let must_close = is_concerned && !self.is_forwarding() && self.has_left(|_| true);
+        if must_close { Err(CLOSED) } else { Ok(()) }
     }
 
     /// The same while `command` blocks. A leader that knows the new home ends a blocked write with

@@ -39,6 +39,8 @@ pub(crate) enum Persona {
     Sentinel,
     /// A replica, even in the home. Some clients refuse a replica whose `ROLE` is `master`.
     Replica,
+    /// A master, wherever the home is: the port carries writes there.
+    Forwarding,
 }
 
 /// The optional ways in which clients are led to a home.

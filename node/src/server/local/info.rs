@@ -168,7 +168,9 @@ fn server(session: &Session) -> Fields {
     let uptime = session.shared.started.elapsed().as_secs();
     let port = match session.persona {
         Persona::Node => i64::from(session.shared.ports.lock()[session.client_port as usize]),
-        Persona::Sentinel | Persona::Replica => split_address(&session.record.local).1,
+        Persona::Sentinel | Persona::Replica | Persona::Forwarding => {
+            split_address(&session.record.local).1
+        }
     };
     let executable = std::env::current_exe().map(|path| path.display().to_string());
     fields([

@@ -63,7 +63,7 @@ pub(super) fn master_of(session: &Session) -> Option<Master> {
     }
     let (backend, map) = (&session.shared.backend, session.shared.backend.map()?);
     let selected = map.namespace_named(&session.namespace)?;
-    let is_standby = backend.writability(&map, selected).is_replica();
+    let is_standby = !session.is_forwarding() && backend.writability(&map, selected).is_replica();
     (is_standby || session.persona == Persona::Replica).then(|| {
         let master = backend.directory(&map, selected).master;
         let (host, port) = master.as_ref().map_or(("?", 0), |it| split_address(&it.address));
@@ -82,8 +82,10 @@ pub(super) fn is_replica(session: &Session) -> bool {
         return false;
     };
     let selected = map.namespace_named(&session.namespace);
-    selected.is_some_and(|info| {
-        session.persona == Persona::Replica || backend.writability(&map, info).is_replica()
+    selected.is_some_and(|info| match session.persona {
+        Persona::Replica => true,
+        Persona::Forwarding => false,
+        Persona::Node | Persona::Sentinel => backend.writability(&map, info).is_replica(),
     })
 }
 

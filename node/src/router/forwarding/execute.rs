@@ -1,0 +1,181 @@
+//! Executes steps in this cluster, through each group's write gate, and finds out which of them
+//! were certainly not applied.
+
+use super::not_applied;
+use super::order::{Effect, Sequel, sequels};
+use crate::router::Router;
+use crate::router::exec::unknown;
+use crate::router::split::{KEYLESS_SLOT, group_of};
+use crate::router::transact::Replying;
+use crate::server::forwarding::watches_reply;
+use crate::server::{
+    BatchLimits, Deadline, Presence, SessionView, pipeline_too_large, within_deadline,
+};
+use flotilla_group::messages::exec::REPLY_BYTES_MAX;
+use flotilla_group::messages::forwarding::{Step, StepOutcome};
+use flotilla_group::messages::script::{require_open_home, unwrap_script_error};
+use flotilla_group::messages::transaction::Transaction;
+use flotilla_group::replica::provisional::Release;
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::{GroupId, NamespaceId};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// The client of some steps, in this cluster or another.
+pub(super) struct Client {
+    pub(super) session: SessionView,
+    pub(super) deadline: Option<Deadline>,
+    pub(super) presence: Option<Arc<Presence>>,
+}
+
+impl Router {
+    /// Returns one outcome for each step. Consecutive commands run as one batch. Nothing starts
+    /// after a step that must be resent.
+    pub(super) async fn execute_steps(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        client: &Client,
+        steps: &[Step],
+    ) -> Vec<StepOutcome> {
+        let (mut outcomes, mut releases) = (Vec::with_capacity(steps.len()), Vec::new());
+        let mut reply_bytes = 0;
+        while let rest @ [next, ..] = &steps[outcomes.len()..] {
+            let first = outcomes.len();
+            match next {
+                Step::Command(_) => outcomes.extend(self.execute_commands(map, client, rest).await),
+                Step::Watch(keys) => {
+                    let watch = Box::pin(self.clone().watch_keys(client.session, keys.clone()));
+                    let watches = within_deadline(client.deadline, watch, false).await.flatten();
+                    let (Ok(reply) | Err(reply)) = watches.map(|all| watches_reply(&all));
+                    outcomes.push(outcome_of(reply));
+                }
+                Step::Transaction(transaction) => {
+                    let (reply, release) = self.transact_here(client, *transaction.clone()).await;
+                    releases.extend(release.map(|release| (first, release)));
+                    outcomes.push(outcome_of(reply));
+                }
+            }
+            let new = &outcomes[first..];
+            reply_bytes += new.iter().map(|outcome| outcome.reply().size()).sum::<usize>();
+            if reply_bytes > REPLY_BYTES_MAX || new.iter().any(StepOutcome::is_resend) {
+                outcomes.resize_with(steps.len(), || StepOutcome::Resend(not_reached()));
+            }
+        }
+        // The transactions of a pipeline share their wait for a peer.
+        for (index, release) in releases {
+            let is_released = match client.deadline {
+                Some(deadline) => deadline.limit(release).await == Some(true),
+                None => release.await,
+            };
+            if !is_released {
+                outcomes[index] = StepOutcome::Final(unknown());
+            }
+        }
+        outcomes
+    }
+
+    /// Executes a peer's blocking pop, and does not wait for `--wait-regions`. If the home were
+    /// lost during that round trip, the pop would survive and its element would not.
+    pub(super) async fn pop_for_peer(
+        self: &Arc<Self>,
+        client: &Client,
+        pop: &Command,
+    ) -> StepOutcome {
+        let transaction = Transaction { then: vec![pop.clone()], ..Transaction::default() };
+        let (reply, release) = self.transact_here(client, transaction).await;
+        let reply = match reply {
+            Reply::Array(mut replies) if replies.len() == 1 => replies.swap_remove(0),
+            refusal => refusal,
+        };
+        let Some(release) = release else { return outcome_of(reply) };
+        // The leader keeps the outcome until it is asked for.
+        self.routes.workers.spawn(async move { _ = release.await });
+        StepOutcome::Unconfirmed(reply)
+    }
+
+    async fn transact_here(
+        self: &Arc<Self>,
+        client: &Client,
+        mut transaction: Transaction,
+    ) -> (Reply, Option<Release>) {
+        transaction.then.iter_mut().chain(&mut transaction.otherwise).for_each(require_open_home);
+        let writes = transaction.commands().any(|command| command.spec.is_write());
+        let replying = if writes { Replying::Provisional } else { Replying::Final };
+        let work =
+            Box::pin(self.clone().execute_transaction(client.session, transaction, replying));
+        let executed = within_deadline(client.deadline, work, writes).await.flatten();
+        executed.unwrap_or_else(|refusal| (refusal, None))
+    }
+
+    /// Executes the commands with which the steps begin.
+    async fn execute_commands(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        client: &Client,
+        steps: &[Step],
+    ) -> Vec<StepOutcome> {
+        let count = steps.iter().take_while(|step| matches!(step, Step::Command(_))).count();
+        let (steps, session) = (&steps[..count], client.session);
+        let mut commands = Vec::from_iter(steps.iter().flat_map(Step::commands).cloned());
+        commands.iter_mut().for_each(require_open_home);
+        let memory = self.routes.reply_memory();
+        let mut limits =
+            BatchLimits::new(&commands, session.reply_bytes_max, memory, client.deadline);
+        limits.presence.clone_from(&client.presence);
+        let mut replies = self.clone().run(session, commands, limits).await.replies;
+        replies.resize_with(count, not_reached); // reads that were postponed for lack of memory
+        let outcomes = Vec::from_iter(replies.into_iter().map(outcome_of));
+        match outcomes.iter().any(StepOutcome::is_resend) {
+            true => keep_order(map, session.namespace, steps, outcomes),
+            false => outcomes,
+        }
+    }
+}
+
+/// Judges a reply by its error code. A script's own errors are wrapped, and so cannot imitate one.
+fn outcome_of(reply: Reply) -> StepOutcome {
+    if reply.is_read_only() {
+        StepOutcome::Resend(not_applied("the home is moving"))
+    } else if reply.is_try_again() || reply == pipeline_too_large() {
+        StepOutcome::Resend(reply)
+    } else {
+        StepOutcome::Final(unwrap_script_error(reply))
+    }
+}
+
+fn keep_order(
+    map: &ClusterMap,
+    namespace: NamespaceId,
+    steps: &[Step],
+    outcomes: Vec<StepOutcome>,
+) -> Vec<StepOutcome> {
+    let effects = steps.iter().zip(&outcomes).map(|(step, outcome)| {
+        let effect = match (outcome.is_resend(), step.writes()) {
+            (true, _) => Effect::Refused,
+            (false, true) => Effect::Wrote,
+            (false, false) => Effect::Read,
+        };
+        (effect, groups_of(map, namespace, step))
+    });
+    let sequels = sequels(&effects.collect::<Vec<_>>());
+    let ordered = outcomes.into_iter().zip(sequels).map(|pair| match pair {
+        (StepOutcome::Resend(refusal), Sequel::Keep) => StepOutcome::Final(refusal),
+        (outcome @ StepOutcome::Resend(_), _) | (outcome, Sequel::Keep) => outcome,
+        (_, Sequel::Resend) => StepOutcome::Resend(not_reached()),
+        (_, Sequel::Fail) => StepOutcome::Final(not_reached()),
+    });
+    ordered.collect()
+}
+
+fn groups_of(map: &ClusterMap, namespace: NamespaceId, step: &Step) -> BTreeSet<GroupId> {
+    let routing = map.routing(namespace);
+    let mut slots = step.commands().flat_map(Command::keys).map(|key| routing.slot(key));
+    let slots = std::iter::once(slots.next().unwrap_or(KEYLESS_SLOT)).chain(slots);
+    slots.filter_map(|slot| group_of(map, namespace, slot).ok()).collect()
+}
+
+fn not_reached() -> Reply {
+    Reply::error("TRYAGAIN not applied: the home did not get this far in the pipeline")
+}

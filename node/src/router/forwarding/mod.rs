@@ -1,0 +1,265 @@
+//! Executes the writes of a forwarding port in the home of their namespace, wherever that is.
+//!
+//! ```text
+//! this loop -> send -> own syncer == QUIC ==> home's syncer -> serve -> execute
+//!          \-> execute, if this cluster is the home
+//! ```
+//!
+//! Invariants:
+//! * A step is attempted again only if it was certainly not applied, and its client is still
+//!   connected. It then overtakes no later step of its group (`order`).
+//! * A reply from another cluster is held until this one has all that the home had acknowledged by
+//!   then (`hold`). No connection needs state to read its writes.
+//! * A home never passes a request on, so no request circles while the home moves.
+//! * A transaction fails unless it is executed under the assignment of its watches.
+
+mod assignment;
+mod execute;
+mod handover;
+mod hold;
+mod order;
+mod scope;
+mod send;
+mod serve;
+pub(crate) mod stats;
+
+use crate::router::transact::no_map;
+use crate::router::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router};
+use crate::server::discovery::Writability;
+use crate::server::forwarding::{Forwarder, HomeReplies, HomeRequest};
+use crate::server::{BatchLimits, BlockedClient, SessionView};
+use flotilla_base::backoff::Backoff;
+use flotilla_group::messages::forwarding::{Step, StepOutcome};
+use flotilla_protocol::command::Command;
+use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::Home;
+use flotilla_topology::policy::FormatLevel;
+use futures::future::BoxFuture;
+use stats::Counts;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+
+/// How long steps that were not applied wait for a home: longer than an automatic takeover.
+const HOME_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a request waits here for this cluster to open, where a disconnect still cancels it. It
+/// then asks the leaders, since a lagging replica can make an open home look closed.
+const OPENING_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A node's state of forwarding.
+#[derive(Default)]
+pub(crate) struct Forwarding {
+    pub(crate) stats: stats::Stats,
+    assignments: assignment::Assignments,
+    in_flight: send::InFlight,
+}
+
+/// Why an attempt executed nothing.
+enum Obstacle {
+    /// A later attempt may succeed. Holds the cause.
+    Passing(String),
+    /// This is the reply to every step.
+    Lasting(Reply),
+}
+
+/// The progress of a request. The request itself keeps only the steps that have no reply yet.
+struct Progress {
+    /// For a step that is left, the reply that it gets if the attempts end now.
+    replies: Vec<Reply>,
+    /// The positions of the steps that are left.
+    left: Vec<usize>,
+    counts: Counts,
+    home: Option<Home>,
+    /// An attempt has found that this cluster is not the home.
+    is_forwarded: bool,
+    opening_since: Option<Instant>,
+}
+
+impl Progress {
+    fn new(steps: usize) -> Progress {
+        Progress {
+            replies: vec![Reply::Null; steps],
+            left: (0..steps).collect(),
+            counts: Counts::default(),
+            home: None,
+            is_forwarded: false,
+            opening_since: None,
+        }
+    }
+
+    /// Takes one outcome for each step that is left. Returns whether any of them has finished.
+    fn record(&mut self, request: &mut HomeRequest, outcomes: Vec<StepOutcome>) -> bool {
+        let (steps, left) = (std::mem::take(&mut request.steps), std::mem::take(&mut self.left));
+        let before = left.len();
+        for ((step, position), outcome) in steps.into_iter().zip(left).zip(outcomes) {
+            self.replies[position] = match outcome {
+                StepOutcome::Final(reply) | StepOutcome::Unconfirmed(reply) => {
+                    let reply = request.limits.admit(reply, step.writes());
+                    let count = match &reply {
+                        error @ Reply::Error(_) if error.may_have_written() => {
+                            &mut self.counts.unknown
+                        }
+                        _ => &mut self.counts.done,
+                    };
+                    *count += u64::from(step.writes());
+                    reply
+                }
+                StepOutcome::Resend(reply) => {
+                    request.steps.push(step);
+                    self.left.push(position);
+                    reply
+                }
+            };
+        }
+        self.left.len() < before
+    }
+
+    fn refuse_rest(&mut self, reply: &Reply) {
+        for position in &self.left {
+            self.replies[*position] = reply.clone();
+        }
+    }
+}
+
+impl Forwarder for Router {
+    fn execute_at_home(self: Arc<Self>, request: HomeRequest) -> BoxFuture<'static, HomeReplies> {
+        Box::pin(self.follow_home(request))
+    }
+
+    fn wait_for_home(
+        self: Arc<Self>,
+        session: SessionView,
+        command: Command,
+        blocked: BlockedClient,
+    ) -> BoxFuture<'static, Option<Reply>> {
+        Box::pin(self.wait_for(session, command, blocked, super::wait::Popping::AtHome))
+    }
+}
+
+impl Router {
+    /// Makes one attempt at a blocking command whose key is ready in this cluster.
+    pub(super) async fn pop_at_home(self: &Arc<Self>, session: SessionView, pop: Command) -> Reply {
+        let request = HomeRequest {
+            session,
+            steps: vec![Step::Command(pop)],
+            limits: BatchLimits::of_writes(session.reply_bytes_max, None),
+            deadline: self.deadline(),
+            is_blocking: true,
+            watched_home: None,
+            deleter: None,
+            stop: None,
+        };
+        let reply = self.clone().execute_at_home(request).await.replies.swap_remove(0);
+        if reply.is_try_again() {
+            sleep(RETRY_PAUSE_MAX).await; // the key stays ready, so the caller comes back at once
+        }
+        reply
+    }
+
+    async fn follow_home(self: Arc<Self>, mut request: HomeRequest) -> HomeReplies {
+        let (began, namespace) = (Instant::now(), request.session.namespace);
+        let stats = &self.routes.forwarding.stats;
+        let mut progress = Progress::new(request.steps.len());
+        let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
+        let mut until = began + HOME_WAIT_MAX;
+        loop {
+            match self.attempt(&request, &mut progress).await {
+                Ok(outcomes) => {
+                    if progress.record(&mut request, outcomes) {
+                        until = Instant::now() + HOME_WAIT_MAX;
+                        backoff.reset();
+                    }
+                }
+                Err(Obstacle::Passing(cause)) => {
+                    stats.note_obstacle(namespace, &cause);
+                    progress.refuse_rest(&not_applied(&cause));
+                }
+                Err(Obstacle::Lasting(reply)) => break progress.refuse_rest(&reply),
+            }
+            if request.steps.is_empty() || request.is_blocking {
+                break;
+            }
+            if let Some(refusal) = request.limits.refusal() {
+                break progress.refuse_rest(&refusal);
+            }
+            request.limits.presence.iter().for_each(|presence| presence.ask());
+            sleep(backoff.next_pause()).await;
+            if Instant::now() >= until || is_abandoned(&request) {
+                break;
+            }
+        }
+        let Progress { replies, mut counts, home, is_forwarded, .. } = progress;
+        // A blocked client goes on waiting, so its attempt has not failed yet.
+        if is_forwarded && (request.steps.is_empty() || !request.is_blocking) {
+            counts.not_applied = request.steps.iter().filter(|step| step.writes()).count() as u64;
+            stats.record(namespace, counts, began.elapsed());
+        }
+        HomeReplies { replies, home }
+    }
+
+    /// Tries the steps that are left, wherever the home is now.
+    async fn attempt(
+        self: &Arc<Self>,
+        request: &HomeRequest,
+        progress: &mut Progress,
+    ) -> Result<Vec<StepOutcome>, Obstacle> {
+        let HomeRequest { session, steps, .. } = request;
+        let refused = |line: &'static str| Obstacle::Lasting(Reply::error(line));
+        let map = self.routes.map().ok_or_else(|| Obstacle::Lasting(no_map()))?;
+        let info = map.namespace(session.namespace);
+        let info = info.ok_or_else(|| refused("ERR the namespace was dropped"))?;
+        if map.level < FormatLevel::FIVE {
+            return Err(refused(
+                "ERR writes on the forwarding port need format level 5: upgrade every member of \
+                 this cluster first (see flotilla status)",
+            ));
+        }
+        if request.deadline.is_some_and(|it| Instant::now() >= it.last_attempt) {
+            return Err(refused("TRYAGAIN not applied: not started within reply_deadline_ms"));
+        }
+        scope::namespaces(&map, info.id, steps).map_err(Obstacle::Lasting)?;
+        let known = self.routes.home_and_writability(&map, info);
+        progress.home = known.map(|(home, _)| home);
+        if let [Step::Transaction(only)] = &steps[..]
+            && !only.watches.is_empty()
+            && request.watched_home != progress.home
+        {
+            return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
+        }
+        match known {
+            Some((home, Writability::Elsewhere(_))) => {
+                progress.is_forwarded = true;
+                return Box::pin(self.send_to_home(&map, info, home, request)).await;
+            }
+            Some((_, Writability::Unknown)) => {
+                progress.is_forwarded = true;
+                let cause = "this cluster is no longer the open home, and knows no other";
+                return Err(Obstacle::Passing(cause.into()));
+            }
+            Some((_, Writability::Opening)) if !request.is_blocking => {
+                let since = progress.opening_since.get_or_insert_with(Instant::now);
+                if since.elapsed() < OPENING_WAIT_MAX {
+                    let refusal = not_applied("this cluster is the new home, but not open yet");
+                    return Ok(vec![StepOutcome::Resend(refusal); steps.len()]);
+                }
+            }
+            _ => {}
+        }
+        let presence = request.limits.presence.clone();
+        let client = execute::Client { session: *session, deadline: request.deadline, presence };
+        Ok(self.execute_steps(&map, &client, steps).await)
+    }
+}
+
+/// Whether nobody waits for another attempt. A client that has timed out may send the same write
+/// again on a new connection.
+fn is_abandoned(request: &HomeRequest) -> bool {
+    let sender = request.limits.presence.as_ref().and_then(|presence| presence.sender());
+    sender.is_some_and(|sender| sender.is_gone)
+        || request.stop.as_ref().is_some_and(|stop| stop.is_cancelled())
+        || request.deadline.is_some_and(|it| Instant::now() >= it.last_attempt)
+}
+
+fn not_applied(cause: &str) -> Reply {
+    Reply::error(format!("TRYAGAIN not applied: {cause} (see flotilla status)"))
+}

@@ -1,0 +1,147 @@
+//! The home's side: checks a request of another cluster, executes it, and adds a token.
+//!
+//! The sender has checked its client's rights, and a script carries them. The home trusts that as
+//! it trusts the sender's log.
+
+use super::execute::Client;
+use super::scope;
+use crate::router::Router;
+use crate::server::discovery::Writability;
+use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unknown_outcome};
+use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
+use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
+use flotilla_protocol::command::Id;
+use flotilla_protocol::resp::{Protocol, Reply};
+use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
+use std::sync::Arc;
+
+/// Once the replies to a batch take this much, its other commands are left for the next request.
+const BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
+/// The replies in one answer. The rest is for the token, and for errors in place of replies.
+const ANSWER_BYTES_MAX: usize = RELAYED_BYTES_MAX - (2 << 20);
+
+impl Router {
+    /// Answers a request that a syncer has delivered.
+    pub(crate) async fn serve_forwarded(self: Arc<Self>, relayed: RelayRequest) -> Relayed {
+        let served = match ForwardRequest::decode(&relayed.body) {
+            Ok(request) => self.execute_for(relayed.peer, request).await,
+            Err(error) => Err(Relayed::Refused(format!("it cannot read the request: {error}"))),
+        };
+        served.map_or_else(|refusal| refusal, |answer| Relayed::Answered(answer.encode()))
+    }
+
+    async fn execute_for(
+        self: &Arc<Self>,
+        peer: ClusterId,
+        mut request: ForwardRequest,
+    ) -> Result<ForwardAnswer, Relayed> {
+        let routes = &*self.routes;
+        let map = routes.map().ok_or_else(|| unavailable("its nodes are starting"))?;
+        let info = self.open_namespace(&map, peer, &request)?;
+        let assignment = routes.forwarding.assignments.get(&map, info.id, request.home);
+        if !assignment.is_followed_by(peer, (routes, &map), info) {
+            return Err(unavailable("its writes do not reach this cluster"));
+        }
+        let scope = scope::namespaces_for_peer(&map, info.id, &request.steps);
+        let namespaces = scope.clone().unwrap_or_else(|_| vec![info.id]);
+        let rounds = &assignment.rounds;
+        if rounds.has_failed() {
+            // The client may be gone after this wait, so the sender decides whether to go on.
+            rounds.token(routes, &namespaces).await;
+            return Err(unavailable("one of its groups has no leader"));
+        }
+        let commands = Vec::from_iter(request.steps.iter_mut().flat_map(Step::commands_mut));
+        if !self.restore_bodies(commands).await {
+            return Ok(ForwardAnswer::NeedsBodies);
+        }
+        let outcomes = match scope {
+            Ok(_) => self.execute_checked(&map, info, &request).await,
+            Err(refusal) => vec![StepOutcome::Final(refusal); request.steps.len()],
+        };
+        let limits = BatchLimits::of_writes(usize::MAX, routes.reply_memory());
+        let outcomes = fit(&request.steps, outcomes, &limits);
+        let done = request.steps.iter().zip(&outcomes).filter(|(_, it)| !it.is_resend());
+        routes.forwarding.stats.accept(done.filter(|(step, _)| step.writes()).count() as u64);
+        let token = match outcomes.iter().all(StepOutcome::is_resend) {
+            true => None,
+            false => rounds.token(routes, &namespaces).await,
+        };
+        Ok(ForwardAnswer::Executed { outcomes, token })
+    }
+
+    /// The request's namespace, if this cluster is its open home and counts the sender.
+    fn open_namespace<'m>(
+        &self,
+        map: &'m ClusterMap,
+        peer: ClusterId,
+        request: &ForwardRequest,
+    ) -> Result<&'m NamespaceInfo, Relayed> {
+        if map.level < FormatLevel::FIVE {
+            return Err(Relayed::Refused("it is below format level 5: upgrade it".into()));
+        }
+        if !map.peer(peer).is_some_and(|peer| peer.counts()) {
+            return Err(unavailable("it has fenced this cluster"));
+        }
+        let info = map.namespace_named(&request.namespace).filter(|info| !info.is_staging());
+        let info = info.ok_or_else(|| unavailable("it lacks the namespace"))?;
+        match self.routes.home_and_writability(map, info) {
+            Some((home, Writability::Here)) if home == request.home => Ok(info),
+            Some((home, _)) if home == request.home => Err(unavailable("it is not open")),
+            _ => Err(unavailable("it knows another assignment of the home")),
+        }
+    }
+
+    async fn execute_checked(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+        request: &ForwardRequest,
+    ) -> Vec<StepOutcome> {
+        let session = SessionView {
+            client: 0,
+            namespace: namespace.id,
+            door: ClientPort::Plain,
+            readonly: false,
+            protocol: if request.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 },
+            reply_bytes_max: BATCH_REPLY_BYTES_MAX,
+        };
+        if let Some(deleter) = &request.deleter {
+            let bulk = request.steps.iter().flat_map(Step::commands).find(|it| deletes_in_bulk(it));
+            if let Some(command) = bulk.cloned() {
+                Box::pin(self.clone().send_deletion_notes(session, command, deleter.clone())).await;
+            }
+        }
+        let client = Client { session, deadline: None, presence: None };
+        match &request.steps[..] {
+            // An entry of a stream stays pending, so a lost reply does not lose it.
+            [Step::Command(pop)] if pop.may_block() && pop.spec.id != Id::XreadGroup => {
+                vec![self.pop_for_peer(&client, pop).await]
+            }
+            steps => self.execute_steps(map, &client, steps).await,
+        }
+    }
+}
+
+/// Replaces the replies for which the answer or the node's memory has no space.
+fn fit(steps: &[Step], outcomes: Vec<StepOutcome>, memory: &BatchLimits) -> Vec<StepOutcome> {
+    let mut space = ANSWER_BYTES_MAX;
+    let fitted = steps.iter().zip(outcomes).map(|(step, outcome)| {
+        let StepOutcome::Final(reply) = outcome else { return outcome };
+        let cause = "the replies of this pipeline are too large to forward: send fewer at once";
+        StepOutcome::Final(match space.checked_sub(reply.size()) {
+            Some(left) => {
+                space = left;
+                memory.admit(reply, step.writes())
+            }
+            None if step.writes() => unknown_outcome(format!("UNKNOWN outcome: {cause}")),
+            None => Reply::error(format!("ERR {cause}")),
+        })
+    });
+    fitted.collect()
+}
+
+fn unavailable(reason: &str) -> Relayed {
+    Relayed::Unavailable(reason.to_owned())
+}
