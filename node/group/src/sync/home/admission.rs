@@ -175,6 +175,6 @@ pub(crate) fn cut_off(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
         local.note_closing(moment);
         HomeRow { open_in: None, ..row }.write(view);
     }
-    LocalRow { cut_off_ms, successors: None, ..local }.write(view);
+    LocalRow { cut_off_ms, successors: None, is_handed_over: false, ..local }.write(view);
     Ok(())
 }

@@ -14,6 +14,8 @@ use std::io;
 const VERSION: u8 = 1;
 /// Of a row that ends with `closed_at`.
 const VERSION_CLOSED: u8 = 2;
+/// Like [`VERSION_CLOSED`], with `is_handed_over` set.
+const VERSION_HANDED_OVER: u8 = 3;
 /// The way to wait of a guard with `--alone-after`, whose value follows. Needs format level 5.
 const WAITS_FOR_A_TIME: u8 = 3;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
@@ -39,6 +41,9 @@ pub struct LocalRow {
     pub guard: Guard,
     /// When the group last closed as a home under `--wait-regions`, or zero. Needs format level 5.
     pub closed_at: Hlc,
+    /// This standby has had all that clusters other than the home wrote before the assignment.
+    /// A cluster that joins or returns later does not change that. Needs format level 5.
+    pub is_handed_over: bool,
 }
 
 pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
@@ -72,8 +77,12 @@ pub(super) fn take_guard(from: &mut Decoder<'_>) -> Result<Guard, DecodeError> {
 impl LocalRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        let has_closed = self.closed_at != Hlc::ZERO;
-        out.put_u8(if has_closed { VERSION_CLOSED } else { VERSION });
+        let version = match (self.is_handed_over, self.closed_at != Hlc::ZERO) {
+            (true, _) => VERSION_HANDED_OVER,
+            (false, true) => VERSION_CLOSED,
+            (false, false) => VERSION,
+        };
+        out.put_u8(version);
         out.put_option(self.successors.as_ref(), |out, all| {
             out.put_varint(all.len() as u64);
             all.iter().for_each(|cluster| out.put_cluster(*cluster));
@@ -84,7 +93,7 @@ impl LocalRow {
         out.put_option(self.source, Encoder::put_cluster);
         put_gaps(&mut out, &self.undone);
         put_guard(&mut out, &self.guard);
-        if has_closed {
+        if version >= VERSION_CLOSED {
             out.put_hlc(self.closed_at);
         }
         out.seal(0);
@@ -93,8 +102,8 @@ impl LocalRow {
 
     pub(crate) fn decode(value: &[u8]) -> Result<LocalRow, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        let has_closed = value.first() == Some(&VERSION_CLOSED);
-        from.version(if has_closed { VERSION_CLOSED } else { VERSION })?;
+        let version = value.first().copied().unwrap_or(VERSION).clamp(VERSION, VERSION_HANDED_OVER);
+        from.version(version)?;
         let row = LocalRow {
             successors: from.option(|from| {
                 (0..from.count(CLUSTERS_MAX, 1)?).map(|_| from.cluster()).collect()
@@ -105,7 +114,8 @@ impl LocalRow {
             source: from.option(Decoder::cluster)?,
             undone: take_gaps(&mut from)?,
             guard: take_guard(&mut from)?,
-            closed_at: if has_closed { from.hlc()? } else { Hlc::ZERO },
+            closed_at: if version >= VERSION_CLOSED { from.hlc()? } else { Hlc::ZERO },
+            is_handed_over: version == VERSION_HANDED_OVER,
         };
         from.finish()?;
         Ok(row)
@@ -142,6 +152,7 @@ mod tests {
             source: Some(ClusterId(3)),
             undone: Vec::new(),
             closed_at: Hlc::ZERO,
+            is_handed_over: false,
             guard: Guard {
                 version: 7,
                 automatic: true,
@@ -170,5 +181,9 @@ mod tests {
         let bytes = closed.encode();
         assert!(bytes[0] == 2 && unseal(&bytes).unwrap().ends_with(&[4, 0, 0, 0, 0, 0, 0, 0, 6]));
         assert_eq!(LocalRow::decode(&bytes).unwrap(), closed);
+
+        let handed_over = LocalRow { is_handed_over: true, ..closed };
+        assert_eq!(handed_over.encode()[0], 3);
+        assert_eq!(LocalRow::decode(&handed_over.encode()).unwrap(), handed_over);
     }
 }

@@ -154,6 +154,14 @@ impl Peers {
             && !self.cursors.values().any(names_it)
     }
 
+    /// Whether the home has stated the assignment, and no peer has writes of a cluster that is
+    /// unknown here. A cluster that is joining may not count all the others yet.
+    fn confirms_home(&self, home: ClusterId, own: ClusterId) -> bool {
+        let is_known = |it: ClusterId| it == own || self.origins().any(|of| of.cluster == it);
+        self.has_stated(home)
+            && self.cursors.values().flat_map(|cursor| &cursor.vector).all(|(of, _)| is_known(*of))
+    }
+
     /// The clusters that are fenced or were removed.
     fn away(&self) -> BTreeSet<ClusterId> {
         let listed = self.set.fenced.iter().chain(self.set.barred.keys()).copied();
@@ -186,6 +194,7 @@ impl HomeRow {
         };
         self.open_in = None;
         self.judged.clear();
+        local.is_handed_over = false;
         if was_open {
             local.successors = Some(BTreeSet::new());
         }
@@ -261,7 +270,9 @@ fn settle_inheriting(
         row.cut_off.clear();
         row.judged.clear();
         local.successors = None;
+        local.is_handed_over = false;
     }
+    local.is_handed_over &= !is_incomplete;
     rewind::follow(view, context, &mut local)?;
     for (cluster, at_ms) in marks.iter().filter(|(cluster, _)| **cluster != own.cluster) {
         let mark = row.cut_off.entry(*cluster).or_default();
@@ -273,6 +284,9 @@ fn settle_inheriting(
             (local.cut_off_ms, local.trusted_at) = (0, moment.now);
         }
         let may_open = !is_incomplete && !local.is_cut_off() && peers.awaited(&local).is_empty();
+        if may_open && moment.level >= FormatLevel::FIVE {
+            local.is_handed_over |= peers.confirms_home(row.statement.home.cluster, own.cluster);
+        }
         if row.follow(may_open, &peers, own, moment.now.ms()) {
             local.trusted_at = moment.now;
         }
@@ -359,7 +373,8 @@ pub(crate) fn has_earlier_writes(
     let Some(peers) = Peers::read(view, context, home)? else { return Ok(false) };
     let is_covered =
         |cluster: ClusterId| cluster == home.cluster || peers.is_stranger(cluster, home.cluster);
-    Ok(!local.is_cut_off() && peers.awaited(&local).into_iter().all(is_covered))
+    let was_found = local.is_handed_over && row.incarnation == context.origin.incarnation;
+    Ok(!local.is_cut_off() && (was_found || peers.awaited(&local).into_iter().all(is_covered)))
 }
 
 pub(crate) fn has_rows(view: &View<'_>, kind: u8) -> io::Result<bool> {

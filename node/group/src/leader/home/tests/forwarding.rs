@@ -172,3 +172,22 @@ fn earlier_writes_of_a_silent_cluster_are_awaited_only_if_the_home_may_have_some
     solo.restart();
     assert!(!solo.has_earlier_writes(2, 2));
 }
+
+#[test]
+fn from_level_5_a_standby_keeps_its_earlier_writes_while_the_former_home_returns() {
+    for (level, is_kept) in [(FormatLevel::FOUR, false), (FormatLevel::FIVE, true)] {
+        let mut solo = Solo::of_three(2);
+        solo.set_peers(2, &[3], &[2]);
+        let row = reconcile::Reconciliation(
+            [((ClusterId(2), ClusterId(3)), (HOME.incarnation, vec![SlotRange::ALL]))].into(),
+        );
+        solo.rows.insert(keys::single(keys::LEVELS), row.encode());
+        solo.restart();
+        solo.leader.policy.level = level;
+        solo.hear(3, &statement(2, 3));
+        solo.set_peers(3, &[2, 3], &[]);
+        assert_eq!(solo.has_earlier_writes(2, 3), is_kept);
+        solo.hear(3, &statement(3, 3));
+        assert!(!solo.has_earlier_writes(3, 3), "each assignment is checked anew");
+    }
+}
