@@ -29,10 +29,9 @@ node:
   # `api: 8001` adds the HTTP API. Without TLS, list the service's names as `api.hosts` in `config`.
   # `sentinel: 26379` adds the Sentinel port, which needs an image of 0.4.0 or later. The next
   # port is then the nodes' `sentinel_replica_port`.
-  ports: {resp: 6379, clusterResp: 6380, rpc: 7500, http: 7501}
-  # A port, such as 6390, that reads locally and forwards writes to the home; 0 for none. Set it in
+  # `forwarding: 6390` adds a port that reads locally and forwards writes to the home. Set it in
   # every region. It needs an image of 0.5.0 or later.
-  forwardingPort: 0
+  ports: {resp: 6379, clusterResp: 6380, rpc: 7500, http: 7501}
   storage: {size: 20Gi, className: ""}
   # A node derives its caches from the memory limit.
   resources:

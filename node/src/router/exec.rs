@@ -425,6 +425,10 @@ pub(super) fn try_again() -> Reply {
     )
 }
 
+pub(super) fn not_reached() -> Reply {
+    Reply::error("TRYAGAIN not applied: the home did not get this far in the pipeline")
+}
+
 pub(super) fn key_locked() -> Reply {
     Reply::error(KeyLocked.to_string())
 }

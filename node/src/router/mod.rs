@@ -299,7 +299,12 @@ impl Router {
                 return;
             }
             let answers = self.run_stage(session, map, stage, limits).await;
+            let is_refusal = |reply: &Reply| reply.is_read_only() || reply.is_try_again();
+            let stops = limits.stops_at_refusal && answers.iter().any(|(_, it)| is_refusal(it));
             plan.collect(answers);
+            if stops {
+                return plan.refuse_rest(&exec::not_reached());
+            }
         }
     }
 

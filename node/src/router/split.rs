@@ -209,6 +209,12 @@ impl Plan {
         std::mem::replace(&mut self.work, later)
     }
 
+    /// Gives this reply to the parts of all stages that have not been taken.
+    pub(super) fn refuse_rest(&mut self, refusal: &Reply) {
+        let parts = std::mem::take(&mut self.work).into_values().flat_map(|work| work.parts);
+        self.collect(parts.map(|part| (part, refusal.clone())).collect());
+    }
+
     /// Merges the parts' replies into those of their commands.
     pub fn collect(&mut self, answers: Vec<(Part, Reply)>) {
         for (part, reply) in answers {

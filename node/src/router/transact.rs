@@ -2,7 +2,7 @@
 //! was definitely not applied.
 
 use crate::router::commands::transfer::drop_own_database;
-use crate::router::exec::{key_locked, moved_to, unknown};
+use crate::router::exec::{key_locked, moved_to, try_again, unknown};
 use crate::router::leaders::{
     FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
 };
@@ -34,6 +34,9 @@ pub(super) enum Replying {
     Final,
     /// Also those that still wait for their [`Release`].
     Provisional,
+    /// As `Provisional`, for a blocking command. It waits for neither a leader nor a large write,
+    /// because its client may disconnect meanwhile.
+    ProvisionalPop,
 }
 
 impl Router {
@@ -160,8 +163,7 @@ impl Router {
         reply_deadline: Option<Deadline>,
     ) -> (Reply, Option<Release>) {
         // Only a namespace with a home can wait for a peer.
-        let provisional =
-            replying == Replying::Provisional && map.home_of(session.namespace).is_some();
+        let provisional = replying != Replying::Final && map.home_of(session.namespace).is_some();
         let kind = match provisional && map.level >= FormatLevel::FOUR {
             true => kinds::ASK_PROVISIONALLY,
             false => kinds::ASK,
@@ -170,7 +172,7 @@ impl Router {
         let mut postponed_since = None;
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
-        let mut redirected = false;
+        let (mut redirected, is_pop) = (false, replying == Replying::ProvisionalPop);
         loop {
             let (outcome, release) = match self.routes.leader(map, group, hint.take().as_deref()) {
                 Target::Unknown => (Outcome::NotApplied { leader: None }, None),
@@ -189,8 +191,9 @@ impl Router {
                 // Watching or reading twice does no harm.
                 Outcome::Unknown if !ask.writes() => {}
                 Outcome::Unknown => return (unknown(), None),
+                Outcome::NotApplied { leader: None } if is_pop => return (try_again(), None),
                 _ if outcome.is_postponed() => {
-                    if !may_wait_on(&mut postponed_since, Instant::now()) {
+                    if is_pop || !may_wait_on(&mut postponed_since, Instant::now()) {
                         return (key_locked(), None);
                     }
                     deadline = Instant::now() + RETRY_DEADLINE;

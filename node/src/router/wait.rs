@@ -339,7 +339,7 @@ impl Router {
     }
 
     /// Executes one command whose keys are in one slot.
-    async fn once(self: &Arc<Self>, session: SessionView, command: Command) -> Reply {
+    pub(super) async fn once(self: &Arc<Self>, session: SessionView, command: Command) -> Reply {
         let mut replies = self.clone().run_uncharged(session, vec![command]).await;
         replies.pop().unwrap_or_else(|| Reply::error("ERR the group returned no reply"))
     }

@@ -40,6 +40,8 @@ pub struct BatchLimits {
     deadline: Option<Deadline>,
     /// Set if the batch writes, and its client has a connection.
     pub(crate) presence: Option<Arc<Presence>>,
+    /// The caller resends refused commands, so no later stage of the batch may overtake them.
+    pub(crate) stops_at_refusal: bool,
     /// Bytes of the replies so far.
     bytes: AtomicUsize,
     postponing: AtomicBool,
@@ -74,6 +76,7 @@ impl BatchLimits {
             memory,
             deadline,
             presence: None,
+            stops_at_refusal: false,
             bytes: 0.into(),
             postponing: false.into(),
         }

@@ -35,7 +35,7 @@ app.kubernetes.io/component: {{ .role }}
 {{- $host := include "flotilla.host" . }}
 {{- $listen := dict }}
 {{- $advertise := dict }}
-{{- range $name, $port := omit $values.ports "sentinel" }}
+{{- range $name, $port := omit $values.ports "sentinel" "forwarding" }}
   {{- $_ := set $listen (snakecase $name) (printf "0.0.0.0:%d" (int $port)) }}
   {{- $_ := set $advertise (snakecase $name) (printf "%s:%d" $host (int $port)) }}
 {{- end }}
@@ -87,7 +87,7 @@ app.kubernetes.io/component: {{ .role }}
     {{- $_ := set $config "sentinel_port" . }}
     {{- $_ := set $config "sentinel_replica_port" (add1 .) }}
   {{- end }}
-  {{- with int $values.forwardingPort }}
+  {{- with int $values.ports.forwarding }}
     {{- $_ := set $config "forwarding_port" . }}
   {{- end }}
   {{- if $values.passwordSecret }}

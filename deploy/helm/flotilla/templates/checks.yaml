@@ -41,21 +41,18 @@
 {{- end }}
 {{- end }}
 {{- end }}
-{{- if or .node.ports.forwarding .pd.forwardingPort .syncer.forwardingPort (.witness).forwardingPort }}
-{{- fail "set the forwarding port as node.forwardingPort" }}
+{{- if or .pd.ports.forwarding .syncer.ports.forwarding ((.witness).ports).forwarding }}
+{{- fail "only nodes have a forwarding port: set node.ports.forwarding" }}
 {{- end }}
-{{- $forwarding := default 0 .node.forwardingPort }}
+{{- $forwarding := default 0 .node.ports.forwarding }}
 {{- if ne (toString $forwarding) "0" }}
 {{- if or (lt (int $forwarding) 1024) (gt (int $forwarding) 65535) }}
-{{- fail "node.forwardingPort must be 1024 to 65535, or 0 for none" }}
+{{- fail "node.ports.forwarding must be 1024 to 65535, or 0 for none" }}
 {{- end }}
-{{- range $name, $port := .node.ports }}
+{{- range $name, $port := omit .node.ports "forwarding" }}
 {{- if eq (int $port) (int $forwarding) }}
-{{- fail (printf "node.forwardingPort and node.ports.%s are both %d" $name (int $port)) }}
+{{- fail (printf "node.ports.forwarding and node.ports.%s are both %d" $name (int $port)) }}
 {{- end }}
-{{- end }}
-{{- if eq (int $forwarding) (int (add1 $sentinel)) }}
-{{- fail "node.forwardingPort is the port after node.ports.sentinel, which serves reads from replicas" }}
 {{- end }}
 {{- end }}
 {{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}

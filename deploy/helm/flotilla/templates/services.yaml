@@ -16,7 +16,7 @@ spec:
     {{- with int .Values.node.ports.sentinel }}
     - {name: sentinel, port: {{ . }}}
     {{- end }}
-    {{- with int .Values.node.forwardingPort }}
+    {{- with int .Values.node.ports.forwarding }}
     - {name: forwarding, port: {{ . }}}
     {{- end }}
     {{- with .Values.node.ports.api }}

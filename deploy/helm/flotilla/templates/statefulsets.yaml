@@ -57,11 +57,6 @@ spec:
               protocol: {{ ternary "UDP" "TCP" (eq $port "link") }}
             {{- end }}
             {{- end }}
-            {{- with int $values.forwardingPort }}
-            - name: forwarding
-              containerPort: {{ . }}
-              protocol: TCP
-            {{- end }}
           # Generous, because a new process is not healthy until it has reached PD.
           startupProbe:
             httpGet: {path: /health, port: http}

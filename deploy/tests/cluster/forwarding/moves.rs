@@ -4,7 +4,7 @@ use super::{
     REGIONS, assert_begins, assign_home, await_blocked, await_standby, await_writes, connect,
     counters, pipelined, set_noise,
 };
-use crate::harness::{Connection, Demo, busy, light, words};
+use crate::harness::{Connection, Demo, busy, words};
 
 /// The connections of one region that send nothing during a switchover.
 struct Bystanders {

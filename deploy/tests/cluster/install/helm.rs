@@ -73,7 +73,7 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
     for values in [json!({}), json!({"node": {"ports": {"sentinel": 0}}})] {
         assert!(!rendered(&values).contains("sentinel"), "{values}");
     }
-    let text = rendered(&json!({"node": {"forwardingPort": 6390}}));
+    let text = rendered(&json!({"node": {"ports": {"forwarding": 6390}}}));
     for part in
         ["forwarding_port = 6390\\n", "{name: forwarding, port: 6390}", "containerPort: 6390"]
     {
@@ -116,10 +116,10 @@ fn the_chart_lints_keeps_text_as_text_and_refuses_unsafe_values() {
         (json!({"node": {"ports": {"sentinel": true}}}), "must be 1024 to 65534"),
         (json!({"node": {"ports": {"sentinel": 6379}}}), "node.ports.resp are both 6379"),
         (json!({"pd": {"ports": {"sentinel": 26379}}}), "only nodes have a Sentinel port"),
-        (json!({"node": {"forwardingPort": true}}), "must be 1024 to 65535"),
-        (json!({"node": {"forwardingPort": 6379}}), "node.ports.resp are both 6379"),
-        (json!({"node": {"forwardingPort": 7001, "ports": {"sentinel": 7000}}}), "the port after"),
-        (json!({"node": {"ports": {"forwarding": 6390}}}), "as node.forwardingPort"),
+        (json!({"node": {"ports": {"forwarding": true}}}), "must be 1024 to 65535"),
+        (json!({"node": {"ports": {"forwarding": 6379}}}), "node.ports.resp are both 6379"),
+        (json!({"node": {"ports": {"forwarding": 7001, "sentinel": 7000}}}), "the port after"),
+        (json!({"pd": {"ports": {"forwarding": 6390}}}), "only nodes have a forwarding port"),
         (json!({"node": {"replicas": 2}}), "below pd.bootstrap.replicas"),
         (
             json!({"node": {"replicas": 1}, "pd": {"bootstrap": {"replicas": 1}}}),
@@ -147,9 +147,9 @@ fn the_configuration_files_of_the_chart_form_a_healthy_cluster() {
     let values = json!({
         "archivers": {"main": {"options": ["--keep=7d"]}},
         "exporters": {"main": {}},
-        "node": {"forwardingPort": port + 6, "ports": {
+        "node": {"ports": {
             "rpc": port, "http": port + 1, "resp": port + 2, "clusterResp": port + 3,
-            "sentinel": port + 4,
+            "sentinel": port + 4, "forwarding": port + 6,
         }},
         "pd": {"ports": {"rpc": port, "http": port + 1}, "httpHosts": ["localhost"]},
         "syncer": {"replicas": 1, "ports": {"rpc": port, "http": port + 1, "link": port + 2}},

@@ -39,7 +39,8 @@ pub(super) fn targets() -> Vec<Target> {
     };
     let mut timed = local.clone();
     (timed.guard.strict, timed.guard.alone_after_ms) = (false, Some(30_000));
-    let locals = vec![LocalRow { closed_at: Hlc(12), ..local.clone() }, local, timed];
+    let closed = LocalRow { closed_at: Hlc(12), ..local.clone() };
+    let locals = vec![LocalRow { is_handed_over: true, ..closed.clone() }, closed, local, timed];
     let dependency = Dependency(sample::mark());
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
     let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)), is_shared: true };

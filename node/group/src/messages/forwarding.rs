@@ -7,7 +7,7 @@ use crate::messages::token::{NAME_BYTES_MAX, Token};
 use crate::messages::transaction::{Transaction, WATCHES_MAX, put_transaction, take_transaction};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::GroupId;
@@ -48,7 +48,13 @@ impl Step {
 
     /// Whether executing it twice could differ from executing it once.
     pub fn writes(&self) -> bool {
-        self.commands().any(|command| command.spec.is_write() || command.is_clean())
+        self.commands().any(|command| match command.spec.id {
+            Id::Function => {
+                subcommand(Id::Function, &command.args).is_ok_and(|sub| sub.flags.has(Flags::WRITE))
+            }
+            Id::EvalRo | Id::EvalShaRo | Id::FcallRo => false,
+            _ => command.spec.is_write() || command.is_clean(),
+        })
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) struct KeyAt<'a> {
     pub(super) step: Option<TransferStep>,
 }
 
-fn command(id: Id, args: impl IntoIterator<Item = Bytes>) -> Command {
+pub(in crate::router) fn command(id: Id, args: impl IntoIterator<Item = Bytes>) -> Command {
     let spec = &TABLE[id as usize];
     Command { spec, args: once(Bytes::from_static(spec.name.as_bytes())).chain(args).collect() }
 }

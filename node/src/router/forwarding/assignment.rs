@@ -25,6 +25,8 @@ pub(super) struct Assignment {
     pub(super) is_handed_over: OnceLock<()>,
     /// Held by the one request that looks for those writes.
     pub(super) handover_check: tokio::sync::Mutex<()>,
+    /// When a request first found that this cluster is the home, but not open.
+    pub(super) opening_since: OnceLock<Instant>,
     pub(super) arrivals: Arrivals,
     pub(super) rounds: Rounds,
 }

@@ -4,7 +4,7 @@
 use super::not_applied;
 use super::order::{Effect, Sequel, sequels};
 use crate::router::Router;
-use crate::router::exec::unknown;
+use crate::router::exec::{not_reached, unknown};
 use crate::router::split::{KEYLESS_SLOT, group_of};
 use crate::router::transact::Replying;
 use crate::server::forwarding::watches_reply;
@@ -52,7 +52,10 @@ impl Router {
                     outcomes.push(outcome_of(reply));
                 }
                 Step::Transaction(transaction) => {
-                    let (reply, release) = self.transact_here(client, *transaction.clone()).await;
+                    let replying =
+                        if next.writes() { Replying::Provisional } else { Replying::Final };
+                    let (reply, release) =
+                        self.transact_here(client, *transaction.clone(), replying).await;
                     releases.extend(release.map(|release| (first, release)));
                     outcomes.push(outcome_of(reply));
                 }
@@ -82,27 +85,28 @@ impl Router {
         self: &Arc<Self>,
         client: &Client,
         pop: &Command,
-    ) -> StepOutcome {
+    ) -> (StepOutcome, Option<Release>) {
         let transaction = Transaction { then: vec![pop.clone()], ..Transaction::default() };
-        let (reply, release) = self.transact_here(client, transaction).await;
+        let (reply, release) =
+            self.transact_here(client, transaction, Replying::ProvisionalPop).await;
         let reply = match reply {
             Reply::Array(mut replies) if replies.len() == 1 => replies.swap_remove(0),
             refusal => refusal,
         };
-        let Some(release) = release else { return outcome_of(reply) };
-        // The leader keeps the outcome until it is asked for.
-        self.routes.workers.spawn(async move { _ = release.await });
-        StepOutcome::Unconfirmed(reply)
+        match release {
+            Some(release) => (StepOutcome::Unconfirmed(reply), Some(release)),
+            None => (outcome_of(reply), None),
+        }
     }
 
     async fn transact_here(
         self: &Arc<Self>,
         client: &Client,
         mut transaction: Transaction,
+        replying: Replying,
     ) -> (Reply, Option<Release>) {
         transaction.then.iter_mut().chain(&mut transaction.otherwise).for_each(require_open_home);
         let writes = transaction.commands().any(|command| command.spec.is_write());
-        let replying = if writes { Replying::Provisional } else { Replying::Final };
         let work =
             Box::pin(self.clone().execute_transaction(client.session, transaction, replying));
         let executed = within_deadline(client.deadline, work, writes).await.flatten();
@@ -123,6 +127,7 @@ impl Router {
         let memory = self.routes.reply_memory();
         let mut limits =
             BatchLimits::new(&commands, session.reply_bytes_max, memory, client.deadline);
+        limits.stops_at_refusal = true;
         limits.presence.clone_from(&client.presence);
         let mut replies = self.clone().run(session, commands, limits).await.replies;
         replies.resize_with(count, not_reached); // reads that were postponed for lack of memory
@@ -174,8 +179,4 @@ fn groups_of(map: &ClusterMap, namespace: NamespaceId, step: &Step) -> BTreeSet<
     let mut slots = step.commands().flat_map(Command::keys).map(|key| routing.slot(key));
     let slots = std::iter::once(slots.next().unwrap_or(KEYLESS_SLOT)).chain(slots);
     slots.filter_map(|slot| group_of(map, namespace, slot).ok()).collect()
-}
-
-fn not_reached() -> Reply {
-    Reply::error("TRYAGAIN not applied: the home did not get this far in the pipeline")
 }

@@ -61,12 +61,19 @@ pub(super) struct Arrivals {
 
 impl Arrivals {
     /// Waits until reads in this cluster see the writes of a token. False if they do not in time.
-    pub(super) async fn wait(&self, routes: &Arc<RoutingTable>, token: Token) -> bool {
-        if let Ok(has_arrived) = timeout(ARRIVAL_WAIT_MAX, self.arrival(routes, &token)).await {
+    pub(super) async fn wait(
+        &self,
+        routes: &Arc<RoutingTable>,
+        token: &Token,
+        left: Duration,
+    ) -> bool {
+        let arrival = timeout(left.min(ARRIVAL_WAIT_MAX), self.arrival(routes, token));
+        if let Ok(has_arrived) = arrival.await {
             return has_arrived;
         }
         if !self.is_overdue.swap(true, Ordering::Relaxed) {
             let (watcher, is_overdue) = (routes.clone(), self.is_overdue.clone());
+            let token = token.clone();
             routes.workers.spawn(async move {
                 // Whether they arrive or are lost, the next write may fare better.
                 let _ = timeout(OVERDUE_MAX, watcher.await_token(token, false)).await;

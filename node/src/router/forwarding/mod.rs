@@ -23,16 +23,18 @@ mod send;
 mod serve;
 pub(crate) mod stats;
 
+use crate::router::commands::transfer;
 use crate::router::transact::no_map;
 use crate::router::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router};
 use crate::server::discovery::Writability;
 use crate::server::forwarding::{Forwarder, HomeReplies, HomeRequest};
 use crate::server::{BatchLimits, BlockedClient, SessionView};
 use flotilla_base::backoff::Backoff;
+use flotilla_eval::Awaited;
 use flotilla_group::messages::forwarding::{Step, StepOutcome};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::Home;
+use flotilla_topology::api::{ClusterMap, Home};
 use flotilla_topology::policy::FormatLevel;
 use futures::future::BoxFuture;
 use stats::Counts;
@@ -42,8 +44,8 @@ use tokio::time::sleep;
 
 /// How long steps that were not applied wait for a home: longer than an automatic takeover.
 const HOME_WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long a request waits here for this cluster to open, where a disconnect still cancels it. It
-/// then asks the leaders, since a lagging replica can make an open home look closed.
+/// How long requests wait here for this cluster to open, where a disconnect still cancels them.
+/// They then ask the leaders, since a lagging replica can make an open home look closed.
 const OPENING_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A node's state of forwarding.
@@ -72,7 +74,6 @@ struct Progress {
     home: Option<Home>,
     /// An attempt has found that this cluster is not the home.
     is_forwarded: bool,
-    opening_since: Option<Instant>,
 }
 
 impl Progress {
@@ -83,7 +84,6 @@ impl Progress {
             counts: Counts::default(),
             home: None,
             is_forwarded: false,
-            opening_since: None,
         }
     }
 
@@ -154,6 +154,23 @@ impl Router {
             sleep(RETRY_PAUSE_MAX).await; // the key stays ready, so the caller comes back at once
         }
         reply
+    }
+
+    /// Whether this cluster has none of the keys of a blocking pop. An idle worker then sends
+    /// nothing, and so gets no unknown outcome when the home dies. Only a leader checks options, so
+    /// a command that has any is always sent.
+    async fn has_nothing_to_pop(self: &Arc<Self>, map: &ClusterMap, request: &HomeRequest) -> bool {
+        let [Step::Command(pop)] = &request.steps[..] else { return false };
+        let has_options = !matches!(
+            pop.spec.id,
+            Id::BlPop | Id::BrPop | Id::BrpopLpush | Id::BzPopMin | Id::BzPopMax
+        );
+        if has_options || self.sole_group(map, request.session, pop).is_none() {
+            return false;
+        }
+        let Ok(awaited) = Awaited::of(pop) else { return false };
+        let exists = transfer::command(Id::Exists, awaited.keys);
+        self.once(request.session, exists).await == Reply::Int(0)
     }
 
     async fn follow_home(self: Arc<Self>, mut request: HomeRequest) -> HomeReplies {
@@ -228,6 +245,9 @@ impl Router {
         }
         match known {
             Some((home, Writability::Elsewhere(_))) => {
+                if request.is_blocking && Box::pin(self.has_nothing_to_pop(&map, request)).await {
+                    return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
+                }
                 progress.is_forwarded = true;
                 return Box::pin(self.send_to_home(&map, info, home, request)).await;
             }
@@ -236,8 +256,9 @@ impl Router {
                 let cause = "this cluster is no longer the open home, and knows no other";
                 return Err(Obstacle::Passing(cause.into()));
             }
-            Some((_, Writability::Opening)) if !request.is_blocking => {
-                let since = progress.opening_since.get_or_insert_with(Instant::now);
+            Some((home, Writability::Opening)) if !request.is_blocking => {
+                let assignment = self.routes.forwarding.assignments.get(&map, info.id, home);
+                let since = assignment.opening_since.get_or_init(Instant::now);
                 if since.elapsed() < OPENING_WAIT_MAX {
                     let refusal = not_applied("this cluster is the new home, but not open yet");
                     return Ok(vec![StepOutcome::Resend(refusal); steps.len()]);

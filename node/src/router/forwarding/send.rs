@@ -9,14 +9,15 @@ use bytes::Bytes;
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::relay::{RELAY_TIME_MAX, RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::messages::script::long_body;
+use flotilla_group::messages::token::Token;
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_protocol::command::{Family, Id};
+use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, Role};
 use rand::seq::SliceRandom;
 use std::collections::HashSet;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
@@ -26,6 +27,8 @@ const IN_FLIGHT_BYTES_MAX: usize = 24 << 20;
 const REQUEST_BYTES_MIN: usize = 8 << 10;
 /// How long one attempt waits for its turn.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long a leader of this cluster may take to confirm what it already has.
+const POP_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// One permit for each byte that may be in flight.
 pub(super) struct InFlight(Semaphore);
@@ -56,10 +59,7 @@ impl Router {
         let assignment = self.routes.forwarding.assignments.get(map, namespace.id, home);
         let checked = self.check_own_copy(map, namespace, home, &assignment).await;
         checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
-        let exchange = self.exchange(map, namespace, (home, &assignment), request);
-        let Some(deadline) = request.deadline else { return exchange.await };
-        let late = || Ok(self.unanswered(request, "no result within reply_deadline_ms"));
-        deadline.limit(exchange).await.unwrap_or_else(late)
+        self.exchange(map, namespace, (home, &assignment), request).await
     }
 
     /// Says why a write could not be read here afterwards.
@@ -103,7 +103,9 @@ impl Router {
                 deleter: request.deleter.clone(),
                 steps: with_bodies(&request.steps, bodies),
             };
-            let answer = match self.relay(map, home.cluster, message.encode()).await {
+            let relay = self.relay(map, home.cluster, message.encode());
+            let late = |_| Relayed::Unknown("it did not answer in time".into());
+            let answer = match timeout(time_left(request), relay).await.unwrap_or_else(late) {
                 Relayed::Answered(answer) => answer,
                 Relayed::Unavailable(reason) => return Err(Obstacle::Passing(about(&reason))),
                 Relayed::Unknown(reason) => return Ok(self.unanswered(request, &about(&reason))),
@@ -112,7 +114,7 @@ impl Router {
                     return Err(Obstacle::Lasting(Reply::error(format!("ERR {}", about(&reason)))));
                 }
             };
-            let (outcomes, token) = match ForwardAnswer::decode(&answer) {
+            let (mut outcomes, token) = match ForwardAnswer::decode(&answer) {
                 Ok(ForwardAnswer::NeedsBodies) => continue,
                 Ok(ForwardAnswer::Executed { outcomes, token })
                     if outcomes.len() == request.steps.len() =>
@@ -123,18 +125,39 @@ impl Router {
             };
             let memory = self.routes.reply_memory();
             memory.iter().for_each(|memory| _ = memory.cover_reads(answer.len()));
-            let cause = match token {
-                Some(token) => match assignment.arrivals.wait(&self.routes, token).await {
-                    true => return Ok(outcomes),
-                    false => about("its writes did not arrive in this cluster in time"),
-                },
-                None => about("one of its groups is closed or has no leader"),
-            };
+            let cause = about(if let Some(token) = token {
+                if assignment.arrivals.wait(&self.routes, &token, time_left(request)).await {
+                    return Ok(outcomes);
+                }
+                if let [StepOutcome::Unconfirmed(reply)] = &outcomes[..]
+                    && self.has_pop_arrived(namespace, &request.steps[0], token).await
+                {
+                    outcomes = vec![StepOutcome::Final(reply.clone())];
+                }
+                "its writes did not arrive in this cluster in time"
+            } else {
+                "one of its groups is closed or has no leader"
+            });
             self.note_obstacle(request, &cause);
             let unread = |(step, outcome)| unreadable(request, step, outcome, &cause);
             return Ok(request.steps.iter().zip(outcomes).map(unread).collect());
         }
         Err(Obstacle::Passing(about("it did not accept a script")))
+    }
+
+    /// Whether the group of a pop has its part of a token, although another group lags.
+    async fn has_pop_arrived(
+        &self,
+        namespace: &NamespaceInfo,
+        pop: &Step,
+        mut token: Token,
+    ) -> bool {
+        let Some(key) = pop.commands().find_map(Command::first_key) else { return false };
+        let slot = namespace.options.routing.slot(key);
+        for (_, marks) in &mut token.namespaces {
+            marks.retain(|mark| mark.slots.contains(slot));
+        }
+        matches!(timeout(POP_CHECK_MAX, self.routes.await_token(token, false)).await, Ok(Ok(())))
     }
 
     /// Asks the syncers in turn, the live ones first, until one has sent the request.
@@ -176,6 +199,10 @@ impl Router {
     }
 }
 
+fn time_left(request: &HomeRequest) -> Duration {
+    request.deadline.map_or(RELAY_TIME_MAX, |it| it.end.saturating_duration_since(Instant::now()))
+}
+
 fn with_bodies(steps: &[Step], bodies: Bodies) -> Vec<Step> {
     let (mut steps, mut carried) = (steps.to_vec(), HashSet::new());
     for command in steps.iter_mut().flat_map(Step::commands_mut) {
@@ -199,6 +226,7 @@ fn unreadable(
     match &at_home {
         StepOutcome::Resend(_) => at_home,
         StepOutcome::Final(reply) if reply.is_error() && !is_script => at_home,
+        StepOutcome::Final(Reply::NullArray) if matches!(step, Step::Transaction(_)) => at_home,
         // The reply has the only copy of a popped element.
         StepOutcome::Final(_) if request.is_blocking => at_home,
         _ => lost(request, step, cause),

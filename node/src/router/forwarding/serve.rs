@@ -10,6 +10,7 @@ use crate::server::discovery::Writability;
 use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unknown_outcome};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
+use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::Id;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
@@ -56,18 +57,26 @@ impl Router {
         if !self.restore_bodies(commands).await {
             return Ok(ForwardAnswer::NeedsBodies);
         }
-        let outcomes = match scope {
+        let (outcomes, release) = match scope {
             Ok(_) => self.execute_checked(&map, info, &request).await,
-            Err(refusal) => vec![StepOutcome::Final(refusal); request.steps.len()],
+            Err(refusal) => (vec![StepOutcome::Final(refusal); request.steps.len()], None),
         };
         let limits = BatchLimits::of_writes(usize::MAX, routes.reply_memory());
-        let outcomes = fit(&request.steps, outcomes, &limits);
+        let mut outcomes = fit(&request.steps, outcomes, &limits);
         let done = request.steps.iter().zip(&outcomes).filter(|(_, it)| !it.is_resend());
         routes.forwarding.stats.accept(done.filter(|(step, _)| step.writes()).count() as u64);
         let token = match outcomes.iter().all(StepOutcome::is_resend) {
             true => None,
             false => rounds.token(routes, &namespaces).await,
         };
+        if let Some(release) = release {
+            if token.is_some() {
+                // The leader keeps the outcome until it is asked for.
+                routes.workers.spawn(async move { _ = release.await });
+            } else if release.await {
+                outcomes[0] = StepOutcome::Final(outcomes[0].reply().clone());
+            }
+        }
         Ok(ForwardAnswer::Executed { outcomes, token })
     }
 
@@ -93,12 +102,13 @@ impl Router {
         }
     }
 
+    /// Also returns the release of a pop that is still unconfirmed.
     async fn execute_checked(
         self: &Arc<Self>,
         map: &ClusterMap,
         namespace: &NamespaceInfo,
         request: &ForwardRequest,
-    ) -> Vec<StepOutcome> {
+    ) -> (Vec<StepOutcome>, Option<Release>) {
         let session = SessionView {
             client: 0,
             namespace: namespace.id,
@@ -117,9 +127,10 @@ impl Router {
         match &request.steps[..] {
             // An entry of a stream stays pending, so a lost reply does not lose it.
             [Step::Command(pop)] if pop.may_block() && pop.spec.id != Id::XreadGroup => {
-                vec![self.pop_for_peer(&client, pop).await]
+                let (outcome, release) = self.pop_for_peer(&client, pop).await;
+                (vec![outcome], release)
             }
-            steps => self.execute_steps(map, &client, steps).await,
+            steps => (self.execute_steps(map, &client, steps).await, None),
         }
     }
 }

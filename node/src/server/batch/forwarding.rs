@@ -8,6 +8,7 @@ use super::{Batch, Slot};
 use crate::server::backend::SessionView;
 use crate::server::batch_limits::{BatchLimits, Executed};
 use crate::server::forwarding::{HomeReplies, HomeRequest, is_message, needs_home, watches_in};
+use crate::server::socket::End;
 use crate::server::transaction::{Closed, FOREIGN_GROUP};
 use bytes::Bytes;
 use flotilla_group::messages::forwarding::Step;
@@ -165,7 +166,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             stop: Some(self.stop.clone()),
         };
         let executing = self.session.shared.forwarder().execute_at_home(request);
-        self.watching(executing).await
+        let done = self.watching(executing).await;
+        if self.session.presence.closed().is_some() && done.replies.iter().any(Reply::is_try_again)
+        {
+            self.end = Some(End::Closing); // the rest of the pipeline would follow a gap
+        }
+        done
     }
 }
 
