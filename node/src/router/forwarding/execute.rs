@@ -73,7 +73,7 @@ impl Router {
                 None => release.await,
             };
             if !is_released {
-                outcomes[index] = StepOutcome::Final(unknown());
+                outcomes[index] = outcome_of(unknown());
             }
         }
         outcomes
@@ -145,6 +145,12 @@ fn outcome_of(reply: Reply) -> StepOutcome {
         StepOutcome::Resend(not_applied("the home is moving"))
     } else if reply.is_try_again() || reply == pipeline_too_large() {
         StepOutcome::Resend(reply)
+    } else if let Reply::Error(line) = &reply
+        && reply.may_have_written()
+    {
+        // Its advice involves a current read and WAITDC.
+        let line = [&line[..], b"; use the home's plain port for that"].concat();
+        StepOutcome::Final(Reply::error(line))
     } else {
         StepOutcome::Final(unwrap_script_error(reply))
     }

@@ -71,7 +71,10 @@ impl Router {
         assignment: &Assignment,
     ) -> Result<(), &'static str> {
         if !assignment.is_followed_by(map.cluster, (&self.routes, map), namespace) {
-            return Err("this cluster's copy does not follow the home");
+            return Err(
+                "the link from the home is paused or down, or this cluster has yet to catch up or \
+                 rejoin",
+            );
         }
         if assignment.arrivals.is_overdue() {
             return Err("the home's earlier writes have not arrived in this cluster");
