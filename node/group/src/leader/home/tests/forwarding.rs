@@ -184,6 +184,7 @@ fn from_level_5_a_standby_keeps_its_earlier_writes_while_the_former_home_returns
         solo.rows.insert(keys::single(keys::LEVELS), row.encode());
         solo.restart();
         solo.leader.policy.level = level;
+        solo.leader.set_policy(solo.leader.policy);
         solo.hear(3, &statement(2, 3));
         solo.set_peers(3, &[2, 3], &[]);
         assert_eq!(solo.has_earlier_writes(2, 3), is_kept);
