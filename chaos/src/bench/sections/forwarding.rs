@@ -47,9 +47,10 @@ fn latency_ms(load: &Measured, share: f64) -> f64 {
 
 async fn latencies(method: &Method, linked: &Linked, port: &Target) -> Result<Vec<Figure>> {
     let (home, between) = (linked.source.target(), (&*linked.peers[0].name, &*linked.source.name));
-    let loads = [(port, ONE_SET), (port, PIPELINE), (&home, ONE_SET)];
-    let mut totals = [Measured::nothing()?, Measured::nothing()?, Measured::nothing()?];
-    let mut round_trips: [Vec<f64>; 3] = Default::default();
+    let loads = [(port, ONE_SET), (port, PIPELINE), (&home, ONE_SET), (&home, PIPELINE)];
+    let mut totals =
+        [Measured::nothing()?, Measured::nothing()?, Measured::nothing()?, Measured::nothing()?];
+    let mut round_trips: [Vec<f64>; 4] = Default::default();
     for round in 0..method.config.rounds {
         (method.progress)(&format!("round {} of forwarding latency", round + 1));
         for turn in turns(round, loads.len()) {
@@ -63,7 +64,8 @@ async fn latencies(method: &Method, linked: &Linked, port: &Target) -> Result<Ve
             linked.drain().await?;
         }
     }
-    let ([set, pipeline, at_home], [set_trips, pipeline_trips, _]) = (&totals, &round_trips);
+    let [set, pipeline, at_home, pipeline_at_home] = &totals;
+    let [set_trips, pipeline_trips, ..] = &round_trips;
     let mut figures = Vec::new();
     for (rank, share, target) in [("p50", 0.5, Some(EXTRA_MS_MAX)), ("p99", 0.99, None)] {
         let (ms, trip) = (latency_ms(set, share), quantile(set_trips, share));
@@ -87,6 +89,12 @@ async fn latencies(method: &Method, linked: &Linked, port: &Target) -> Result<Ve
         (ECHO, quantile(pipeline_trips, 0.5).as_slice()),
     );
     figures.push(pipelined.with_target(Bound::RatioAtMost(ROUND_TRIPS_MAX)));
+    figures.push(Figure::beside(
+        "pipeline_extra_p50",
+        "its ms above the round trip, p50",
+        quantile(pipeline_trips, 0.5).map(|trip| latency_ms(pipeline, 0.5) - trip).as_slice(),
+        ("pipeline at the home", &[latency_ms(pipeline_at_home, 0.5)]),
+    ));
     Ok(figures)
 }
 
