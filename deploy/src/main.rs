@@ -5,6 +5,7 @@
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]
 mod admin;
 mod allocator;
+mod ambiguous;
 mod build_kind;
 mod cli;
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]

@@ -54,8 +54,11 @@ pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
+/// Reads a topology file, and warns of its ambiguous units.
 fn read(file: &Path) -> anyhow::Result<String> {
-    flotilla_base::config::read_text(file).map_err(Exit::usage)
+    let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
+    crate::ambiguous::in_file(&text).iter().for_each(|line| eprintln!("warning: {line}"));
+    Ok(text)
 }
 
 /// Checks the text of a topology file, including the settings of its hosts.

@@ -7,7 +7,7 @@
 use anyhow::Context;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use flotilla_chaos::wan::Path as Wan;
-use flotilla_topology::units::{parse_delay, parse_rate, parse_share};
+use flotilla_topology::units::{UnitError, parse_delay, parse_rate, parse_share};
 use serde::{Deserialize, Serialize};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -119,16 +119,16 @@ pub struct Change {
     #[arg(long, value_parser = parse_delay)]
     pub jitter: Option<Duration>,
     /// Percentage of datagrams dropped, e.g. 1%.
-    #[arg(long, value_parser = parse_share)]
+    #[arg(long, value_parser = share)]
     pub loss: Option<f64>,
     /// Percentage of datagrams delivered out of order, e.g. 1%.
-    #[arg(long, value_parser = parse_share)]
+    #[arg(long, value_parser = share)]
     pub reorder: Option<f64>,
     /// Percentage of datagrams delivered twice, e.g. 1%.
-    #[arg(long, value_parser = parse_share)]
+    #[arg(long, value_parser = share)]
     pub duplicate: Option<f64>,
     /// Percentage of datagrams delivered with one bit flipped, e.g. 0.1%.
-    #[arg(long, value_parser = parse_share)]
+    #[arg(long, value_parser = share)]
     pub corrupt: Option<f64>,
     /// Bandwidth limit per direction, e.g. 100mbit, or none.
     #[arg(long, value_parser = rate)]
@@ -148,11 +148,24 @@ impl Change {
     }
 }
 
+/// Parses a percentage, and warns if it looks like a probability, such as `0.01`.
+fn share(text: &str) -> Result<f64, UnitError> {
+    let share = parse_share(text)?;
+    if !text.ends_with('%') && share > 0.0 && share < 0.01 {
+        eprintln!("warning: `{text}` is read as a percentage, not a probability: write `{text}%`");
+    }
+    Ok(share)
+}
+
 /// Bits per second; none: no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rate(pub Option<u64>);
 
-fn rate(text: &str) -> Result<Rate, flotilla_topology::units::UnitError> {
+/// Parses the value of `--rate`, and warns if it looks like bytes.
+pub fn rate(text: &str) -> Result<Rate, UnitError> {
+    if let Some(warning) = crate::ambiguous::bit_rate("--rate", text) {
+        eprintln!("warning: {warning}");
+    }
     parse_rate(text).map(Rate)
 }
 

@@ -126,6 +126,8 @@ pub fn control(args: CtlArgs) -> anyhow::Result<ExitCode> {
     let Some(demo) = state.demo else {
         return Err(Exit::usage(format!("{} is not a demo's state file", file.display())));
     };
+    // Only to print the warnings about units in this terminal too. The demo reports any error.
+    let _ = control::parse(&args.words);
     let answer = serve::block_on(control::send(&demo.control, &args.words))?;
     if answer.code == 0 {
         println!("{}", answer.text.trim_end());

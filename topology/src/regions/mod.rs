@@ -29,7 +29,7 @@ pub use history::{AtRisk, History};
 pub use loss::Takeover;
 pub use new_copy::NotFilled;
 pub use next_step::NextStep;
-pub use remedy::{Action, Remedy};
+pub use remedy::{Action, Remedy, TAKEOVER_WAIT};
 pub use summary::{Severity, Statement, Summary};
 
 use crate::api::{

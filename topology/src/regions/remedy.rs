@@ -3,9 +3,10 @@
 use crate::api::NamespaceInfo;
 use serde::Serialize;
 use std::fmt;
+use std::time::Duration;
 
 /// How long an operator waits for a takeover. The voters need about 10 s if a group is impaired.
-const TAKEOVER_WAIT_SECONDS: u64 = 30;
+pub const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
 
 /// A command for an operator. It is displayed as a command line in backticks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,7 +142,8 @@ pub(super) fn await_takeover(otherwise: &str) -> String {
     let mut rest = otherwise.chars();
     let first = String::from_iter(rest.next()).to_lowercase();
     format!(
-        "Wait for a takeover. If there is none within {TAKEOVER_WAIT_SECONDS} s, {first}{}",
+        "Wait for a takeover. If there is none within {} s, {first}{}",
+        TAKEOVER_WAIT.as_secs(),
         rest.as_str()
     )
 }

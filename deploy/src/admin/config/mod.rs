@@ -68,7 +68,8 @@ pub fn run(args: ConfigArgs) -> anyhow::Result<ExitCode> {
         Ok(kind) => tracing::subscriber::with_default(quiet, || check(*kind, &file, &text)),
         Err(error) => Err(ConfigError::Invalid(vec![error.clone()])),
     };
-    let report = report.unwrap_or_else(|error| Report::invalid(&error));
+    let mut report = report.unwrap_or_else(|error| Report::invalid(&error));
+    report.warnings.extend(crate::ambiguous::in_file(&text));
     let (file, ok) = (absolute(&file).display().to_string(), report.problems.is_empty());
     let checked = Checked { file, kind: kind.ok(), ok, report };
     if json {

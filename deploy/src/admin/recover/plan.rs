@@ -3,15 +3,15 @@
 use super::step::Step;
 use crate::exit::{self, Exit};
 use flotilla_topology::api::{LinkState, Status};
-use flotilla_topology::regions::{Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy};
+use flotilla_topology::regions::{
+    Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy, TAKEOVER_WAIT,
+};
 use std::time::{Duration, Instant};
 
 /// How long the status must advise a step before it is taken. Reports are a second or two old.
 pub const STEP_AFTER: Duration = Duration::from_secs(2);
 /// How long a reason to give up must last. The status shows any change within this time.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
-/// How long a takeover is awaited. The status advises the same time.
-pub const TAKEOVER_WAIT: Duration = Duration::from_secs(30);
 /// How often the progress of a wait is printed.
 pub const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often one step is taken, with others in between.

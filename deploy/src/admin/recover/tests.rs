@@ -1,6 +1,6 @@
 use super::fence::exposed;
 use super::plan::{
-    Advice, Course, GIVE_UP_AFTER, Obstacle, PRINT_INTERVAL, REPEATS_MAX, STEP_AFTER, TAKEOVER_WAIT,
+    Advice, Course, GIVE_UP_AFTER, Obstacle, PRINT_INTERVAL, REPEATS_MAX, STEP_AFTER,
 };
 use super::step::Step;
 use flotilla_topology::api::{
@@ -8,7 +8,7 @@ use flotilla_topology::api::{
     NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Spared, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
-use flotilla_topology::regions::{Action, Regions, Remedy};
+use flotilla_topology::regions::{Action, Regions, Remedy, TAKEOVER_WAIT};
 use std::time::Instant;
 
 fn advice(change: impl FnOnce(&mut Remedy)) -> Advice {

@@ -19,7 +19,7 @@ use flotilla_chaos::scenario::{
     self, Accident, Collect, Cuts, Join, Large, Overrun, Report, Scenario, Settings,
 };
 use flotilla_topology::api::BacklogBudget;
-use flotilla_topology::units::{parse_duration, parse_mebibytes, parse_rate};
+use flotilla_topology::units::{parse_duration, parse_mebibytes};
 use one::One;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -349,7 +349,7 @@ impl ChaosArgs {
 
 /// Parses a rate, which must not be unlimited.
 fn parse_bits(text: &str) -> Result<u64, String> {
-    let rate = parse_rate(text).map_err(|error| error.to_string())?;
+    let rate = crate::demo::control::rate(text).map_err(|error| error.to_string())?.0;
     rate.ok_or_else(|| "omit --rate for unlimited bandwidth".to_owned())
 }
 

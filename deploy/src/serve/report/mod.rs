@@ -1,11 +1,12 @@
 //! The values, warnings and problems of one configuration file, for `flotilla config check` and for
 //! the log of a starting server.
 
+mod ports;
 mod servers;
 
 pub use servers::{node, pd, syncer, witness};
 
-use flotilla_base::config::{ConfigError, absolute, hide_credentials};
+use flotilla_base::config::{ConfigError, absolute, hide_credentials, read_text};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -83,10 +84,14 @@ impl Report {
 
     /// Logs what an operator should know when a server starts with these values.
     pub fn log(&self, file: Option<&Path>) {
+        // A pipe, such as `<(...)`, cannot be read twice.
+        let text = file.filter(|file| file.is_file()).and_then(|file| read_text(file).ok());
+        let units = crate::ambiguous::in_file(&text.unwrap_or_default());
         let file = file.map(|file| format!("config={:?}", absolute(file)));
         let paths = self.paths.iter().map(|key| format!("{key}={}", self.values[key]));
         tracing::info!("using {}", file.into_iter().chain(paths).collect::<Vec<_>>().join(" "));
-        self.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        self.warnings.iter().chain(&units).for_each(|warning| tracing::warn!("{warning}"));
+        self.problems.iter().for_each(|problem| tracing::error!("{problem}"));
     }
 
     pub fn text(&self) -> String {

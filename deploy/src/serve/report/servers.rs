@@ -79,6 +79,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.dir(Some(&config.dir));
     report.pds(&config.pd);
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
+    report.node_ports(settings);
     report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
     report.set("protected_mode", options.protected_mode);
     report.set("raft_threads", Some(settings.raft_threads()).filter(|count| *count > 0));
@@ -87,6 +88,10 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("replica_port", config.replica_port);
     report.set("sentinel_port", options.sentinel_port);
     report.set("sentinel_replica_port", options.sentinel_replica_port);
+    report.set("sentinel_lists_candidates", options.sentinel_lists_candidates);
+    let abstains_after = options.sentinel_abstains_after.map(|after| format!("{after:?}"));
+    report.set("sentinel_abstains_after", abstains_after);
+    report.set("hide_sentinel_command", options.hide_sentinel_command);
     report.set("forwarding_port", options.forwarding_port);
     report.set("cluster_follows_home", options.cluster_follows_home);
     report.set("bdbs_ignore_home", options.bdbs_ignore_home);
@@ -155,6 +160,7 @@ pub fn pd(settings: &flotilla_pd::Settings) -> Report {
     report.path("topology", config.topology.as_ref());
     report.address("listen.rpc", &config.listen.rpc);
     report.address("listen.http", &config.listen.http);
+    report.rpc_and_http_ports(&config.listen.rpc, &config.listen.http);
     report.set("follow_definitions", options.follow_definitions);
     report.set("http_hosts", &options.http_hosts);
     if !settings.checks_hosts() {
@@ -211,6 +217,8 @@ pub fn syncer(settings: &flotilla_syncer::Settings) -> Report {
     report.name("datacenter", &config.datacenter);
     report.dir(config.dir.as_deref());
     report.pds(&config.pd);
+    // `listen.link` is UDP, so it may have the number of either.
+    report.rpc_and_http_ports(&config.listen.rpc, &config.listen.http);
     let advertised = config.advertise.as_ref().unwrap_or(&config.listen);
     for (table, all) in [("listen", &config.listen), ("advertise", advertised)] {
         for (key, address) in [("rpc", &all.rpc), ("link", &all.link), ("http", &all.http)] {
@@ -239,6 +247,7 @@ pub fn witness(config: &WitnessConfig) -> Report {
     report.dir(Some(&config.dir));
     report.address("listen.rpc", &config.listen.rpc);
     report.address("listen.http", &config.listen.http);
+    report.rpc_and_http_ports(&config.listen.rpc, &config.listen.http);
     report.tls(&config.tls);
     report
 }

@@ -79,6 +79,63 @@ fn config_check_shows_the_values_in_effect_and_never_a_password() {
 }
 
 #[test]
+fn config_check_names_both_keys_of_a_shared_port() {
+    let temp = tempfile::tempdir().unwrap();
+    let collides = |text: &str, keys: [&str; 2]| {
+        let (code, report) = check(temp.path(), text);
+        let mut problems = report["problems"].as_array().unwrap().iter().map(Json::to_string);
+        let is_named = problems.any(|line| keys.iter().all(|key| line.contains(key)));
+        assert!(code == Some(1) && is_named, "{keys:?}: {report}");
+    };
+    for key in ["sentinel_port", "replica_port", "forwarding_port"] {
+        collides(&format!("{NODE}{key} = 6379"), ["listen.resp", key]);
+    }
+    let sentinels = format!("{NODE}sentinel_port = 26379\nsentinel_replica_port = 26379");
+    collides(&sentinels, ["sentinel_port", "sentinel_replica_port"]);
+    collides(&NODE.replace("6380", "6379"), ["listen.resp", "listen.cluster_resp"]);
+    collides(&NODE.replace("7381", "7381, api = 7380"), ["listen.rpc", "listen.api"]);
+    for kind in ["pd", "syncer", "witness"] {
+        let text = std::fs::read_to_string(format!("examples/{kind}.toml")).unwrap();
+        let mut file: toml::Table = text.parse().unwrap();
+        file["listen"]["rpc"] = "127.0.0.1:7000".into();
+        file["listen"]["http"] = "0.0.0.0:7000".into();
+        collides(&file.to_string(), ["listen.rpc", "listen.http"]);
+    }
+}
+
+#[test]
+fn an_ambiguous_rate_keeps_its_value_and_every_reader_warns() {
+    const WARNING: &str = "bandwidth (`100Mb/s`) is read as bytes, 838.9 Mbit/s";
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("a.toml");
+    let path = file.to_str().unwrap();
+    // Without its certificates, the syncer exits before it opens a port.
+    let syncer = r#"
+        name = "s1"
+        cluster = 1
+        datacenter = "east"
+        pd = "127.0.0.1:7400"
+        bandwidth = "100Mb/s"
+        listen = { rpc = "127.0.0.1:7600", link = "127.0.0.1:7600", http = "127.0.0.1:7601" }
+        tls = { ca = "missing.pem", cert = "missing.pem", key = "missing.key" }
+    "#;
+    let (_, report) = check(temp.path(), syncer);
+    assert_eq!(report["values"]["bandwidth"], "838.8608mbit", "{report}");
+    assert!(report["warnings"].to_string().contains(WARNING), "{report}");
+    assert!(!report["problems"].to_string().contains("listen.link"), "UDP: {report}");
+    let start = output_text(&flotilla(&["syncer", "--config", path]));
+    assert!(start.contains(WARNING), "{start}");
+
+    let topology = std::fs::read_to_string("examples/topology.toml").unwrap();
+    std::fs::write(&file, format!("{topology}\n[settings.syncer]\nbandwidth = '100Mb/s'")).unwrap();
+    for command in ["config", "topology"] {
+        let output = flotilla(&[command, "check", path]);
+        let text = output_text(&output);
+        assert!(output.status.success() && text.contains(WARNING), "{text}");
+    }
+}
+
+#[test]
 fn the_client_port_takes_a_new_certificate_and_keeps_the_old_one_beside_a_wrong_key() {
     let temp = tempfile::tempdir().unwrap();
     let issue = |name: &str| {
@@ -183,4 +240,12 @@ fn running_servers_move_to_a_new_authority_and_log_level() {
         log.contains("heartbeat to PD failed").then_some(()).ok_or(log)
     });
     demo.stop();
+}
+
+#[test]
+fn the_unit_of_a_node_permits_the_priority_of_the_log_writer() {
+    let unit = std::fs::read_to_string("systemd/flotilla-node.service").unwrap();
+    let limit = unit.lines().find_map(|line| line.strip_prefix("LimitNICE=")).unwrap();
+    let writer = std::fs::read_to_string("../node/raft/src/log/writer.rs").unwrap();
+    assert!(writer.contains(&format!("const NICE: i32 = {limit};")), "the unit permits {limit}");
 }
