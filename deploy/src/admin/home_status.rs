@@ -4,9 +4,10 @@ use crate::admin::find::ClusterReport;
 use flotilla_failover::client::VoterClient;
 use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
-use flotilla_procedures::clusters::ANSWER_MAX;
-use flotilla_topology::api::ClusterStatus;
+use flotilla_procedures::clusters::{ANSWER_MAX, Pds};
+use flotilla_topology::api::{ClusterMap, ClusterStatus};
 use flotilla_topology::database::{database_number, join_names};
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +24,17 @@ pub fn homes(status: &ClusterStatus) -> Vec<String> {
 /// problems are in the cluster's status either way.
 pub async fn status_of(report: &ClusterReport) -> Option<FailoverStatus> {
     let map = &report.status.map;
-    let may_have_any = !map.homes.is_empty() && map.level >= FormatLevel::THREE;
-    let pds = report.known.rpc.as_ref().filter(|_| may_have_any)?;
-    let client = VoterClient::new(map.cluster, &pds.addresses, &pds.tls().ok()?);
+    ask(map.cluster, report.known.rpc.as_ref().filter(|_| may_have_policies(map))?).await
+}
+
+/// Whether a cluster's PD is worth asking about automatic failover.
+pub fn may_have_policies(map: &ClusterMap) -> bool {
+    !map.homes.is_empty() && map.level >= FormatLevel::THREE
+}
+
+/// The state of automatic failover in a cluster, if its PD answers.
+pub async fn ask(cluster: ClusterId, pds: &Pds) -> Option<FailoverStatus> {
+    let client = VoterClient::new(cluster, &pds.addresses, &pds.tls().ok()?);
     match client.call(&Request::Status, ANSWER_MAX).await {
         Ok(Reply::Status(status)) => Some(status),
         _ => None,

@@ -22,6 +22,7 @@ pub mod link_summary;
 mod login;
 pub mod member;
 pub mod namespace;
+mod namespace_apply;
 mod namespace_everywhere;
 pub mod namespace_loading;
 pub mod namespace_logs;

@@ -5,6 +5,7 @@
 
 use crate::admin::find::{self, ClusterArgs};
 use crate::admin::home;
+use crate::admin::namespace_apply::{self, PARTITIONS_DEFAULT};
 use crate::admin::namespace_everywhere;
 use crate::admin::namespace_loading;
 use crate::admin::namespace_logs;
@@ -50,6 +51,9 @@ enum Command {
     /// Create a namespace. Safe to repeat with the same settings.
     #[command(mut_arg("dry_run", |arg| arg.help("Not supported: `namespace drop` undoes this")))]
     Create(CreateArgs),
+    /// Create the namespaces of a topology file where they are missing, and report what differs.
+    /// Never drops one or moves a home. Exits with 6 if something is blocked.
+    Apply(namespace_apply::ApplyArgs),
     /// Let a copy that was created with --from-peers serve before it is whole, because its peers
     /// are lost. Without --yes, only prints what that means.
     EndLoading(namespace_loading::EndLoadingArgs),
@@ -111,7 +115,7 @@ struct CreateArgs {
     /// Name of the namespace: 1 to 64 characters of `a-z A-Z 0-9 . _ -`, but not `0`.
     name: String,
     /// Number of Raft groups that its slots are split across, 1 to 1024.
-    #[arg(long, default_value_t = 8, default_value_if("colocated", "true", "1"))]
+    #[arg(long, default_value_t = PARTITIONS_DEFAULT, default_value_if("colocated", "true", "1"))]
     partitions: u32,
     /// Give it one partition, and let commands, transactions and scripts use any keys together.
     #[arg(long)]
@@ -263,6 +267,7 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
+        Command::Apply(args) => namespace_apply::run(&args),
         Command::EndLoading(args) => namespace_loading::end(&args),
         Command::Alter(args) => alter(args),
         Command::Split(args) => namespace_split::run(&args),
@@ -363,12 +368,7 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         false => None,
     };
     let spec = NamespaceSpec { name, partitions, replicas, synced: synced || options.from_peers };
-    // A PD of release 0.1.0 knows only the first request.
-    let request = match home.clone() {
-        Some(home) => PdRequest::CreateHomeNamespace { spec, options, home },
-        None if options.is_default() => PdRequest::CreateNamespace { spec },
-        None => PdRequest::CreateNamespaceWithOptions { spec, options },
-    };
+    let request = namespace_apply::creation(spec, options, home.clone());
     if all_clusters {
         let clusters = pds::clusters(operator.state())?;
         let describe = |answer| created(answer, options);

@@ -1,8 +1,10 @@
 //! The part of `flotilla topology check` that lists the witnesses and compares the setups.
 
 use super::{latency, lost_writes, table};
+use crate::file::namespace::Namespace;
 use crate::file::witness::Witness;
 use crate::plan::{PlannedHome, Setup, SetupKind, Site};
+use crate::units::format_size;
 use serde::Serialize;
 use std::fmt;
 
@@ -27,15 +29,17 @@ pub struct Comparison {
     pub setups: Vec<Setup>,
     /// The home that the databases need, if links alone do not meet `[wants]`.
     pub home: Option<PlannedHome>,
+    /// The declared namespaces.
+    pub namespaces: Vec<Namespace>,
 }
 
 impl Comparison {
     /// The comparison for the text of a file; empty if that is invalid.
     pub fn of(text: &str) -> Comparison {
-        let Ok(Site { topology, witnesses, home, .. }) = Site::parse(text) else {
+        let Ok(Site { topology, witnesses, home, namespaces, .. }) = Site::parse(text) else {
             return Comparison::default();
         };
-        Comparison { setups: topology.setups(&witnesses), witnesses, home }
+        Comparison { setups: topology.setups(&witnesses), witnesses, home, namespaces }
     }
 }
 
@@ -47,6 +51,13 @@ impl fmt::Display for Comparison {
             rows.extend(self.witnesses.iter().map(|it| {
                 [it.name.clone(), it.id.to_string(), it.datacenter.clone(), it.rpc.clone()]
             }));
+            out.push('\n');
+            table(&mut out, &rows)?;
+        }
+        if !self.namespaces.is_empty() {
+            let header = ["namespace", "partitions", "size limit", "home", "failover"];
+            let mut rows = vec![header.map(str::to_owned)];
+            rows.extend(self.namespaces.iter().map(namespace_row));
             out.push('\n');
             table(&mut out, &rows)?;
         }
@@ -64,6 +75,18 @@ impl fmt::Display for Comparison {
         }
         Ok(())
     }
+}
+
+fn namespace_row(namespace: &Namespace) -> [String; 5] {
+    let limit = namespace.max_size.and_then(|size| size.limit().ok().flatten());
+    let cells = [
+        Some(namespace.name.clone()),
+        namespace.partitions.map(|count| count.to_string()),
+        limit.map(|limit| format_size(limit.max_bytes.get())),
+        namespace.home.clone(),
+        namespace.failover.map(|policy| policy.flags()),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
 }
 
 fn row(setup: &Setup) -> [String; 5] {

@@ -7,6 +7,7 @@
 //! What the declaration leaves open (mode, clusters, links) is decided in `plan`.
 
 pub mod deployment;
+pub mod namespace;
 pub mod witness;
 
 mod raw;

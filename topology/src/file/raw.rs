@@ -38,6 +38,8 @@ pub(crate) struct RawFile {
     pub witnesses: Vec<Spanned<RawWitness>>,
     #[serde(default, rename = "link")]
     pub links: Vec<Spanned<RawLink>>,
+    #[serde(default, rename = "namespace")]
+    pub namespaces: Vec<Spanned<RawNamespace>>,
     #[serde(default)]
     pub deploy: RawDeploy,
     #[serde(default)]
@@ -136,6 +138,48 @@ pub(crate) struct RawWitness {
     /// The address at which the nodes and PDs of all clusters reach it. Default: that of its host;
     /// else required.
     pub rpc: Option<Spanned<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RawNamespace {
+    /// Name of a [declared namespace](../operate/playbooks.md#namespaces). Database 0 is `default`.
+    /// Required.
+    #[serde(default, deserialize_with = "typed::name")]
+    pub name: Option<Spanned<String>>,
+    /// 1 to 1024. Default: 8, or 1 if colocated.
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub partitions: Option<Spanned<i64>>,
+    /// Whether the clusters replicate it. Default: true with several clusters.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub synced: Option<Spanned<String>>,
+    /// Whether any keys may be used together. Default: false.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub colocated: Option<Spanned<String>>,
+    /// `"local"` or `"mesh"`. Default: `"local"`.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub publish: Option<Spanned<String>>,
+    /// Size limit in each cluster, such as `"50GiB"`. Default: `"none"`.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub max_size: Option<Spanned<String>>,
+    /// Name of the cluster that is its first home. Default: none.
+    #[serde(default, deserialize_with = "typed::name")]
+    pub home: Option<Spanned<String>>,
+    /// `"automatic"` or `"manual"`. Needs `home`. Default: `"manual"`.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub failover: Option<Spanned<String>>,
+    /// As `namespace home --max-loss`. Default: `"60s"`.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub max_loss: Option<Spanned<String>>,
+    /// As `--wait-regions`. Default: 0.
+    #[serde(default, deserialize_with = "typed::integer")]
+    pub wait_regions: Option<Spanned<i64>>,
+    /// As `--strict`. Default: false.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub strict: Option<Spanned<String>>,
+    /// As `--alone-after`. Default: none.
+    #[serde(default, deserialize_with = "typed::text")]
+    pub alone_after: Option<Spanned<String>>,
 }
 
 #[derive(Deserialize)]

@@ -42,6 +42,16 @@ pub(super) fn text<'de, D: Deserializer<'de>>(
     Ok(Some(Spanned::new(value.span(), text)))
 }
 
+/// A name, which may consist of digits.
+pub(super) fn name<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<Spanned<String>>, D::Error> {
+    let value = Spanned::<Value>::deserialize(from)?;
+    let name: String = lenient::name(value.get_ref().clone())
+        .map_err(|error| D::Error::custom(error.message()))?;
+    Ok(Some(Spanned::new(value.span(), name)))
+}
+
 /// An array of strings, or one string with commas.
 pub(super) fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Spanned<String>>, D::Error> {
     let list = Spanned::<List>::deserialize(from)?;

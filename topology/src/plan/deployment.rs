@@ -2,6 +2,7 @@
 
 use super::{PlannedHome, Site, Topology};
 use crate::file::deployment::Hosts;
+use crate::file::namespace::Namespace;
 use crate::file::witness::Witness;
 use crate::file::{Problem, Problems};
 
@@ -17,6 +18,8 @@ pub struct Deployment {
     pub witnesses: Vec<Witness>,
     /// The home that the databases need, if links alone do not meet `[wants]`.
     pub home: Option<PlannedHome>,
+    /// The declared namespaces.
+    pub namespaces: Vec<Namespace>,
 }
 
 impl Deployment {
@@ -25,7 +28,7 @@ impl Deployment {
     /// # Errors
     /// Everything that is wrong, each with its line and remedy.
     pub fn parse(text: &str) -> Result<Deployment, Problems> {
-        let Site { topology, hosts, witnesses, home } = Site::parse(text)?;
+        let Site { topology, hosts, witnesses, home, namespaces } = Site::parse(text)?;
         if hosts.all.is_empty() {
             return Err(Problems::one(Problem {
                 line: 1,
@@ -34,6 +37,6 @@ impl Deployment {
                     .to_owned(),
             }));
         }
-        Ok(Deployment { topology, hosts, witnesses, home })
+        Ok(Deployment { topology, hosts, witnesses, home, namespaces })
     }
 }

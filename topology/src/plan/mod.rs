@@ -31,6 +31,7 @@ pub use site::Site;
 pub use survival::{ClusterFate, Fate, Loss, Outcome, Report};
 
 use crate::api::PeerCluster;
+use crate::database::database_number;
 use crate::election::Timing;
 use crate::file::validate::{self, Draft};
 use crate::file::witness::Witness;
@@ -159,6 +160,13 @@ fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Site> {
     let mut why = selected.why;
     if home.is_some() {
         why.push_str("; an rpo of 0 needs an automatic home that waits for the other cluster");
+        let homed = draft.namespaces.iter().filter(|it| it.value.home.is_some());
+        let databases = homed.filter(|it| database_number(&it.value.name).is_some());
+        problems.extend(databases.map(|it| Problem {
+            line: it.line,
+            message: "wants.rpo selects the home and the policy of all databases".to_owned(),
+            remedy: "delete them here, or use a named namespace".to_owned(),
+        }));
     }
     let links = if file.links.is_empty() { mesh(&selected.clusters) } else { file.links.clone() };
     let topology = Topology {
@@ -170,7 +178,8 @@ fn resolve(draft: Draft, problems: &mut Vec<Problem>) -> Option<Site> {
         distances,
         file: draft.file,
     };
-    Some(Site { topology, hosts: draft.hosts, witnesses: draft.witnesses, home })
+    let namespaces = draft.namespaces.into_iter().map(|it| it.value).collect();
+    Some(Site { topology, hosts: draft.hosts, witnesses: draft.witnesses, home, namespaces })
 }
 
 /// Every cluster to every other.

@@ -4,6 +4,7 @@ use super::home::Voters;
 use super::{PlannedHome, Report, Topology};
 use crate::file::Problems;
 use crate::file::deployment::Hosts;
+use crate::file::namespace::Namespace;
 use crate::file::witness::Witness;
 
 /// A validated topology file. Programs build [`Topology`] with literals, so it cannot get more
@@ -19,6 +20,8 @@ pub struct Site {
     pub witnesses: Vec<Witness>,
     /// The home that the databases need, if links alone do not meet `[wants]`.
     pub home: Option<PlannedHome>,
+    /// The declared namespaces.
+    pub namespaces: Vec<Namespace>,
 }
 
 impl Site {

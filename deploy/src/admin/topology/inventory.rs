@@ -39,6 +39,10 @@ pub fn ansible(deployment: &Deployment) -> Value {
     if let Some(home) = &deployment.home {
         shared["flotilla_home"] = json!(home.cluster);
     }
+    if !deployment.namespaces.is_empty() {
+        let names = deployment.namespaces.iter().map(|namespace| namespace.name.as_str());
+        shared["flotilla_namespaces"] = names.collect();
+    }
     json!({ "all": { "vars": shared, "children": groups } })
 }
 

@@ -6,6 +6,7 @@
 mod clusters;
 mod hosts;
 mod links;
+mod namespaces;
 mod places;
 mod settings;
 pub(crate) mod wants;
@@ -13,6 +14,7 @@ mod witness_hosts;
 mod witnesses;
 
 use super::deployment::Hosts;
+use super::namespace::Namespace;
 use super::problem::Problem;
 use super::raw::{self, At, Lines, RawFile};
 use super::witness::Witness;
@@ -37,6 +39,8 @@ pub(crate) struct Draft {
     pub hosts: Hosts,
     /// The voters that are not clusters.
     pub witnesses: Vec<Witness>,
+    /// The declared namespaces, each with the line of its home.
+    pub namespaces: Vec<At<Namespace>>,
 }
 
 /// Reads and checks a file. `Err` is what ends the reading, the rest goes to `problems`.
@@ -61,6 +65,7 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
     let links = links::links(&mut checker, raw, &clusters);
     let (wants, want_lines) = wants::wants(&mut checker, raw, &regions, &datacenters);
     let hosts = hosts::hosts(&mut checker, raw, &mut clusters, &mut witnesses, shape_known);
+    let namespaces = namespaces::namespaces(&mut checker, raw);
     let file = TopologyFile {
         mode,
         regions: regions.into_iter().map(|region| region.value).collect(),
@@ -71,7 +76,16 @@ fn draft(raw: &RawFile, lines: &Lines, problems: &mut Vec<Problem>) -> Draft {
         links,
     };
     let witnesses = witnesses.into_iter().map(|witness| witness.value).collect();
-    Draft { file, mode_line, wants: want_lines, shape_known, times_known, hosts, witnesses }
+    Draft {
+        file,
+        mode_line,
+        wants: want_lines,
+        shape_known,
+        times_known,
+        hosts,
+        witnesses,
+        namespaces,
+    }
 }
 
 fn mode(checker: &mut Checker<'_>, raw: &RawFile) -> (Option<Mode>, usize) {
