@@ -1,7 +1,8 @@
-//! The Helm chart. No test has Kubernetes, so the chart's configuration files run on loopback.
+//! The Helm chart. No test has a kubelet, so the chart's configuration files run on loopback.
 
 use crate::harness::{
-    Process, Redis, cached, eventually, flotilla, free_ports, light, output_text, words,
+    Process, Redis, alone, binary, cached, eventually, flotilla, free_ports, light, output_text,
+    words,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
@@ -254,4 +255,32 @@ fn the_release_of_a_witness_has_one_pod_whose_configuration_starts() {
         let log = witness.output();
         if log.contains("witness is up") { Ok(()) } else { Err(log) }
     });
+}
+
+/// Runs a script of `tests/chart`.
+fn script(name: &str) {
+    let mut python = Command::new(cached("kubernetes/bin/python3"));
+    python.args(["-B", &format!("tests/chart/{name}.py"), binary()]);
+    let output = python.output().expect("Kubernetes is installed: run .ci/setup-kubernetes");
+    assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[test]
+#[ignore = "needs Helm: run by make test-extra"]
+fn the_alerts_tell_namespaces_apart_under_the_labels_of_the_prometheus_operator() {
+    script("alerts");
+}
+
+#[test]
+#[ignore = "needs Helm: run by make test-extra"]
+fn nodes_listen_on_ipv6_and_each_announces_its_external_address() {
+    let _machine = light();
+    script("addresses");
+}
+
+#[test]
+#[ignore = "needs Helm and Kubernetes: run by make test-extra"]
+fn an_update_stops_no_node_that_the_cluster_needs() {
+    let _machine = alone();
+    script("updates");
 }
