@@ -95,6 +95,15 @@ pub struct Config {
     /// A second plain port, at which Sentinel clients see this node as a replica.
     #[serde(default, deserialize_with = "lenient::number")]
     pub sentinel_replica_port: Option<u16>,
+    /// `SENTINEL REPLICAS` on the Sentinel port adds every possible master, flagged `s_down`.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub sentinel_lists_candidates: bool,
+    /// A home's Sentinel port answers `-IDONTKNOW` after this long in `s_down`.
+    #[serde(default, deserialize_with = "lenient::duration")]
+    pub sentinel_abstains_after: Option<Duration>,
+    /// Only the Sentinel port answers `SENTINEL`.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub hide_sentinel_command: bool,
     /// A port on the host of `listen.resp` that forwards writes to a namespace's home. With it, the
     /// node also accepts the writes that linked clusters forward.
     #[serde(default, deserialize_with = "lenient::number")]
@@ -328,6 +337,9 @@ impl Config {
             lua_time_limit: None,
             sentinel_port: None,
             sentinel_replica_port: None,
+            sentinel_lists_candidates: false,
+            sentinel_abstains_after: None,
+            hide_sentinel_command: false,
             forwarding_port: None,
             cluster_follows_home: false,
         }
@@ -410,6 +422,9 @@ impl Config {
         settings.options.lua_time_limit = self.lua_time_limit;
         settings.options.sentinel_port = self.sentinel_port;
         settings.options.sentinel_replica_port = self.sentinel_replica_port;
+        settings.options.sentinel_lists_candidates = self.sentinel_lists_candidates;
+        settings.options.sentinel_abstains_after = self.sentinel_abstains_after;
+        settings.options.hide_sentinel_command = self.hide_sentinel_command;
         settings.options.forwarding_port = self.forwarding_port;
         settings.options.cluster_follows_home = self.cluster_follows_home;
         settings
@@ -524,6 +539,9 @@ mod tests {
             busy-reply-threshold = '9s'
             sentinel_port = 26379
             sentinel_replica_port = 26380
+            sentinel_lists_candidates = true
+            sentinel_abstains_after = '10s'
+            hide_sentinel_command = true
             forwarding_port = 6390
             cluster_follows_home = true
             listen.resp = '127.0.0.1:6379'

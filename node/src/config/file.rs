@@ -161,6 +161,9 @@ mod tests {
         assert!(options("sentinel_port = 65536").is_err());
         assert_eq!(options("forwarding_port = '6390'"), Ok(None));
         assert!(options("forwarding_port = 65536").is_err());
+        for line in ["sentinel_lists_candidates = true", "sentinel_abstains_after = '10s'"] {
+            assert!(options(line).unwrap_err().contains("needs sentinel_"));
+        }
         assert!(options("sentinel_replica_port = 0").unwrap_err().contains("needs sentinel_port"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());

@@ -122,6 +122,16 @@ pub struct Options {
     /// Default: none; a free port in the demo.
     #[serde(deserialize_with = "lenient::number")]
     pub sentinel_replica_port: Option<u16>,
+    /// `SENTINEL REPLICAS` on the Sentinel port adds every possible master, flagged `s_down`.
+    /// Default: `false`.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub sentinel_lists_candidates: bool,
+    /// A home's Sentinel port answers `-IDONTKNOW` after this long in `s_down`. Default: never.
+    #[serde(deserialize_with = "lenient::duration")]
+    pub sentinel_abstains_after: Option<Duration>,
+    /// Only the Sentinel port answers `SENTINEL`. Default: `false`.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub hide_sentinel_command: bool,
     /// A plain port on the host of `listen.resp` that reads locally and [forwards writes to the
     /// home](../develop/forwarding.md), usually 6390. With it, the node also accepts the writes
     /// that linked clusters forward, without checking them against its own users. 0 picks a free
@@ -160,8 +170,16 @@ impl Options {
             Some(format!("{key} ({count}) must be 1 to {THREADS_MAX}"))
         });
         let mut problems: Vec<_> = problems.collect();
-        if self.sentinel_replica_port.is_some() && self.sentinel_port.is_none() {
-            problems.push("sentinel_replica_port needs sentinel_port".to_owned());
+        for (key, is_set) in [
+            ("sentinel_replica_port", self.sentinel_replica_port.is_some()),
+            ("sentinel_abstains_after", self.sentinel_abstains_after.is_some()),
+        ] {
+            if is_set && self.sentinel_port.is_none() {
+                problems.push(format!("{key} needs sentinel_port"));
+            }
+        }
+        if self.sentinel_lists_candidates && self.sentinel_replica_port.is_none() {
+            problems.push("sentinel_lists_candidates needs sentinel_replica_port".to_owned());
         }
         if let Some(version) = self.redis_version.as_deref().filter(|it| !is_version(it)) {
             problems.push(format!("redis_version ({version:?}) must be three numbers, like 7.4.0"));

@@ -437,6 +437,9 @@ async fn start_discovery(
     server.follow_homes(Following {
         sentinel: sentinel_port.is_some(),
         cluster: cluster_follows_home,
+        lists_candidates: settings.options.sentinel_lists_candidates,
+        abstains_after: settings.options.sentinel_abstains_after,
+        hides_command: settings.options.hide_sentinel_command,
     });
     let mut bound = Vec::new();
     for (what, port, persona, extra) in [

@@ -270,6 +270,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return local::sentinel_port::admit(self.session, request);
         }
         let command = Command::parse(request).map_err(|error: CommandError| error.reply())?;
+        if self.session.hides(command.spec.id) {
+            return Err(CommandError::unknown(&command.args).reply());
+        }
         let name = local::display_name(&command);
         self.session.record.update(|state| state.command = name);
         self.session.authorize(&command)?;

@@ -12,7 +12,7 @@ use super::presence::Presence;
 use super::push::{Pushes, Space};
 use super::transaction::Pending;
 use super::written::Written;
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::NamespaceId;
@@ -113,6 +113,13 @@ impl Session {
     #[inline]
     pub(super) fn is_forwarding(&self) -> bool {
         self.persona == Persona::Forwarding
+    }
+
+    /// Whether this data port lacks a command. StackExchange.Redis 2.8 takes a server that answers
+    /// `SENTINEL` for a Sentinel, unless it may read `INFO`.
+    #[inline]
+    pub(super) fn hides(&self, id: Id) -> bool {
+        id == Id::Sentinel && (self.is_forwarding() || self.shared.following().hides_command)
     }
 
     /// RESET: restores the initial state, except for the client library's name and version.

@@ -1,6 +1,7 @@
 //! The Sentinel port, and what happens to connections when a home leaves.
 
 use crate::harness::{Connection, Demo, Redis, busy, eventually, light};
+use std::collections::BTreeSet;
 
 const FIND: [&str; 3] = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"];
 const CLOSED: &str = "(closed)";
@@ -72,6 +73,7 @@ fn every_kind_of_client_is_led_to_the_new_home() {
     for _ in 0..20 {
         assert_eq!(writer.call("INCR n"), replica.call("GET n"));
     }
+    assert_eq!(replica.call("SET a 1"), "OK");
 
     assert_eq!(writer.call("ACL SETUSER app on >pw +@connection namespaces=3"), "OK");
     shows(&sentinels[0], "AUTH app pw", "OK");
@@ -192,4 +194,90 @@ fn a_standby_publishes_right_after_the_first_home_is_assigned_but_not_after_it_h
     assert_eq!(refusal_in("east", &["namespace", "home", "default", "west"]), None);
     assert!(refusal_in("west", &["switchover", "--to", "east"]).is_some());
     demo.stop();
+}
+
+/// The addresses in `SENTINEL REPLICAS` whose flags are `accepted`.
+fn replicas(sentinel: &str, name: &str, accepted: fn(&str) -> bool) -> BTreeSet<String> {
+    let reply = Connection::new(sentinel).call(&format!("SENTINEL REPLICAS {name}"));
+    let words = Vec::from_iter(reply.split(' '));
+    let entries = words.windows(10).filter(|it| it[0] == "name" && accepted(it[9]));
+    entries.map(|it| format!("{}:{}", it[3], it[5])).collect()
+}
+
+/// Replays `GetSentinelMasterConnection` and `SwitchPrimary`. The client connects to all replicas,
+/// whatever their flags, and opens more connections only for a master that is not among them.
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn stackexchange_redis_connects_to_another_database_and_knows_every_later_master() {
+    let _machine = busy();
+    let option = "sentinel_lists_candidates=true";
+    let demo = Demo::start_with_sentinel(&["--rtt", "10ms", "--partitions", "1", "--set", option]);
+    let nodes = |region: &str| [0, 1, 2].map(|node| demo.address(region, node, "resp"));
+    let all = BTreeSet::from_iter([nodes("east"), nodes("west")].concat());
+    let master_in = |region: &str, asked: &str| {
+        let sentinel = demo.sentinel(asked, 0);
+        eventually("every node is listed, and only replica ports are offered", || {
+            let master = Connection::new(&sentinel).call("SENTINEL GET-MASTER-ADDR-BY-NAME 3");
+            let master = master.replace(' ', ":");
+            let mut known = replicas(&sentinel, "3", |_| true);
+            // Other clients skip `s_down`, except Ruby's redis-client, which skips `disconnected`.
+            let offered = replicas(&sentinel, "3", |flags| !flags.contains("s_down"));
+            let is_right = nodes(region).contains(&master)
+                && known.insert(master.clone())
+                && known.is_superset(&all)
+                && offered.len() == 3
+                && offered == replicas(&sentinel, "3", |flags| !flags.contains("disconnected"))
+                && offered.is_disjoint(&all);
+            if is_right { Ok(master) } else { Err(format!("{master} {known:?} {offered:?}")) }
+        })
+    };
+    for region in ["east", "west"] {
+        shows(&nodes(region)[0], "SELECT 3", "OK");
+    }
+    let user = "ACL SETUSER app on >pw ~* &* +@all -@dangerous +role +info default-namespace=3";
+    shows(&nodes("west")[0], user, "OK");
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    demo.moves_home(&["namespace", "home", "3", "west"]);
+    let [_, master] = ["east", "west"].map(|asked| master_in("west", asked));
+
+    // The client checks the role before it selects its database.
+    shows(&master, "ROLE", "slave");
+    shows(&master, "AUTH app pw", "OK");
+    let mut client = after(&master, &["AUTH app pw"], "OK");
+    assert!(client.call("ROLE").starts_with("master"));
+    assert_eq!([client.call("SELECT 3"), client.call("INCR n")], ["OK", "1"]);
+
+    demo.moves_home(&["switchover", "--namespace", "3", "--to", "east"]);
+    for asked in ["east", "west"] {
+        master_in("east", asked);
+    }
+}
+
+/// Replays Jedis and go-redis: they take the first address that a Sentinel names, whatever its
+/// flags. go-redis asks again only for a new connection.
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_isolated_home_that_abstains_sends_its_clients_to_the_next_sentinel() {
+    let _machine = light();
+    let demo = start(&["--witness", "--set", "sentinel_abstains_after=5s"]);
+    demo.automate(&["--wait-regions", "1"]);
+    demo.is_protected("east");
+    let [east, west] = ports(&demo, "resp");
+    let sentinels = ["east", "west"].map(|region| demo.sentinel(region, 0));
+    let ask = |at: &String| Connection::new(at).call(&FIND.join(" "));
+    let find = || sentinels.iter().map(ask).find(|reply| !reply.starts_with("IDONTKNOW"));
+    let mut first = after(&east, &["PING"], "PONG");
+    demo.ctl(&["isolate", "east"]);
+    assert_eq!(first.frame(), CLOSED);
+    assert_eq!(find(), Some(spaced(&east)));
+    let mut returned = after(&east, &["PING"], "PONG");
+
+    shows(&sentinels[0], "SENTINEL MASTER mymaster", "IDONTKNOW");
+    shows(&sentinels[0], "SENTINEL MASTERS", "flags s_down,master");
+    assert_eq!(returned.frame(), CLOSED);
+    Redis::new(&sentinels[1]).becomes(&FIND, &spaced(&west));
+    assert_eq!(find(), Some(spaced(&west)));
+    shows(&west, "SET k v", "OK");
+    demo.ctl(&["heal"]);
+    shows(&sentinels[0], "SENTINEL MASTER mymaster", "flags master");
 }

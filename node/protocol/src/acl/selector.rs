@@ -16,6 +16,10 @@ use bytes::Bytes;
 /// Key patterns, channel patterns or command rules of one selector. Each key of each command is
 /// compared with the patterns one by one.
 const RULES_MAX: usize = 1024;
+/// Grants of what only the Sentinel port has, as in the user of Redis Sentinel's manual. The right
+/// to `sentinel|get-master-addr-by-name` includes them, so they cannot be denied. They are not
+/// stored, because earlier releases could not read them.
+const IMPLIED_GRANTS: [&str; 2] = ["+sentinel|ckquorum", "+sentinel|myid"];
 
 /// Commands, keys and channels that are allowed together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,6 +169,9 @@ impl Selector {
 
     /// Applies `+name`, `-name`, `+@category` or `-@category`, given in lower case.
     fn add_command_rule(&mut self, rule: String) -> Result<(), Fault> {
+        if IMPLIED_GRANTS.contains(&rule.as_str()) {
+            return Ok(());
+        }
         let (allow, name) = (rule.starts_with('+'), &rule[1..]);
         if let Some(commands) = super::modules::commands_for(name) {
             let mut rules = commands.iter().map(|command| format!("{}{command}", &rule[..1]));

@@ -12,6 +12,9 @@
 //! * Any other that was opened within 3 s is closed at its first `-READONLY`. `PUBLISH` also gets
 //!   that reply, unless the namespace publishes to the mesh or has just got its first home.
 //! * Any connection that gets `-READONLY` within 60 s is closed after that reply.
+//!
+//! An isolated home names no new master, so its clients come back. With `sentinel_abstains_after`,
+//! they are closed once more, 3 s after this node has stopped naming the old one.
 
 use super::switches::CHANNEL;
 use super::{Persona, Writability};
@@ -54,6 +57,8 @@ enum Stage {
     Unmanaged,
     /// This node knows no new master, so it still names the old one.
     Searching,
+    /// It knows none, and the ports of this cluster no longer name the old one.
+    Abstaining,
     /// It has named the new master since then.
     Settling(Instant),
     /// All do. Connections up to `last_stray` may have been sent here by an outdated answer.
@@ -62,7 +67,7 @@ enum Stage {
 
 impl Departure {
     fn advance(&mut self, knows_master: impl FnOnce() -> bool, last_client: u64, now: Instant) {
-        if self.stage == Stage::Searching && knows_master() {
+        if matches!(self.stage, Stage::Searching | Stage::Abstaining) && knows_master() {
             (self.stage, self.last_client) = (Stage::Settling(now), last_client);
         } else if let Stage::Settling(since) = self.stage
             && now >= since + SETTLING
@@ -83,7 +88,7 @@ impl Departure {
     fn may_be_stray(&self, client: u64) -> bool {
         match self.stage {
             Stage::Unmanaged => false,
-            Stage::Searching | Stage::Settling(_) => true,
+            Stage::Searching | Stage::Abstaining | Stage::Settling(_) => true,
             Stage::Settled { last_stray, .. } => client <= last_stray,
         }
     }
@@ -142,6 +147,12 @@ pub(super) fn update(shared: &Shared, before: Option<&ClusterMap>, map: &Cluster
         let mut departure = Departure { last_client, is_home_known, refuses_messages, stage };
         let knows_master =
             || shared.sentinel.get(info.id).is_some_and(|it| it.master.at.cluster != map.cluster);
+        let limit = following.abstains_after.map(|after| after.saturating_add(SETTLING));
+        if stage == Stage::Searching
+            && shared.sentinel.get(info.id).is_some_and(|it| it.abstains(map.cluster, limit))
+        {
+            (departure.stage, departure.last_client) = (Stage::Abstaining, last_id);
+        }
         departure.advance(knows_master, last_id, Instant::now());
         now.insert(name.clone(), departure);
     }

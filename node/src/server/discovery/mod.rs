@@ -50,6 +50,12 @@ pub(crate) struct Following {
     pub(crate) sentinel: bool,
     /// `cluster_follows_home`.
     pub(crate) cluster: bool,
+    /// `sentinel_lists_candidates`.
+    pub(crate) lists_candidates: bool,
+    /// `sentinel_abstains_after`.
+    pub(crate) abstains_after: Option<Duration>,
+    /// `hide_sentinel_command`.
+    pub(crate) hides_command: bool,
 }
 
 /// Where a namespace takes writes.
@@ -134,7 +140,7 @@ pub(super) async fn watch(shared: Arc<Shared>) {
         let can_wait = is_same && map.homes.is_empty() && round > 0;
         // First, so that a client that is closed below is not sent back here.
         if shared.following().sentinel && !can_wait {
-            shared.sentinel.update(&*shared.backend, &map);
+            shared.sentinel.update(&*shared.backend, &map, shared.following());
         }
         departures::update(&shared, before.as_deref(), &map);
         named.publish_switches(&shared, &map, can_wait);

@@ -17,9 +17,14 @@
 //! The events are `+switch-master`, `+sdown`, `-sdown`, `+slave` and `+sentinel`, in Sentinel's
 //! formats. Each node publishes them to its own subscribers, once for every name that is affected.
 //! All replicas are announced again after a switch.
+//!
+//! A *candidate* is the plain port of a node that can become the master. StackExchange.Redis leaks
+//! its connections at a switch to an address that `SENTINEL REPLICAS` has not listed. Candidates
+//! are listed as down and have no events, so other clients do not read there. That client ignores
+//! flags, and would send its replica reads to standbys too, which is why this is an option.
 
 use super::switches::{CHANNEL, follow};
-use super::{ALIASES, Directory, Endpoint};
+use super::{ALIASES, Directory, Endpoint, Following};
 use crate::server::backend::Backend;
 use crate::server::clients::ClientRecord;
 use crate::server::local::cluster::{node_id, split_address};
@@ -48,11 +53,12 @@ pub(in crate::server) struct Instance {
     pub(in crate::server) at: Endpoint,
     pub(in crate::server) listed_since: Instant,
     pub(in crate::server) down_since: Option<Instant>,
+    pub(in crate::server) is_candidate: bool,
 }
 
 impl Instance {
     fn new(at: Endpoint, now: Instant) -> Instance {
-        Instance { at, listed_since: now, down_since: None }
+        Instance { at, listed_since: now, down_since: None, is_candidate: false }
     }
 
     /// Returns the channel that reports the change, if it is one.
@@ -89,14 +95,47 @@ pub(in crate::server) struct Monitored {
     pub(in crate::server) master: Instance,
     pub(in crate::server) replicas: Vec<Instance>,
     pub(in crate::server) sentinels: Vec<Instance>,
+    /// The plain ports of all nodes, if they are to be listed.
+    nodes: Vec<Instance>,
     /// The nodes that clients may have been sent to: see [`follow`].
     named: Vec<Endpoint>,
 }
 
 impl Monitored {
     fn new(master: Endpoint, now: Instant) -> Monitored {
-        let master = Instance::new(master, now);
-        Monitored { master, replicas: Vec::new(), sentinels: Vec::new(), named: Vec::new() }
+        Monitored {
+            master: Instance::new(master, now),
+            replicas: Vec::new(),
+            sentinels: Vec::new(),
+            nodes: Vec::new(),
+            named: Vec::new(),
+        }
+    }
+
+    /// The candidates that are listed neither as the master nor as replicas. There are none
+    /// without a replica, because Ruby's redis-client would then read from one.
+    pub(in crate::server) fn candidates(&self) -> impl Iterator<Item = Instance> {
+        self.nodes
+            .iter()
+            .filter(|_| !self.replicas.is_empty())
+            .filter(|node| self.replicas.iter().chain([&self.master]).all(|it| it.at != node.at))
+            .map(|node| Instance {
+                down_since: Some(node.listed_since),
+                is_candidate: true,
+                ..node.clone()
+            })
+    }
+
+    /// The length of the reply to `SENTINEL REPLICAS`.
+    pub(in crate::server) fn replica_count(&self) -> usize {
+        self.replicas.len() + self.candidates().count()
+    }
+
+    /// Whether the master is in the cluster `own`, and has been in doubt for `limit`. A standby
+    /// that only lacks news of the home goes on naming it.
+    pub(in crate::server) fn abstains(&self, own: ClusterId, limit: Option<Duration>) -> bool {
+        let doubt = self.master.down_since.filter(|_| self.master.at.cluster == own);
+        doubt.zip(limit).is_some_and(|(since, limit)| since.elapsed() >= limit)
     }
 
     fn observe(
@@ -192,7 +231,7 @@ impl Monitor {
     }
 
     /// Looks at every namespace, and publishes what has changed.
-    pub(super) fn update(&self, backend: &dyn Backend, map: &ClusterMap) {
+    pub(super) fn update(&self, backend: &dyn Backend, map: &ClusterMap, following: Following) {
         let (now, mut all, mut events) = (Instant::now(), BTreeMap::new(), Vec::new());
         for info in map.served_namespaces() {
             let mut seen = backend.directory(map, info);
@@ -200,6 +239,9 @@ impl Monitor {
             let known = self.get(info.id).map(Arc::unwrap_or_clone);
             let first = || seen.master.clone().map(|master| Monitored::new(master, now));
             let Some(mut it) = known.or_else(first) else { continue };
+            if following.lists_candidates {
+                reconcile(&mut it.nodes, seen.nodes.clone(), "+slave", now);
+            }
             let changes = it.observe(seen, |id| backend.is_readable(map, info, id), now);
             events.extend(changes.into_iter().map(|event| (info.spec.name.as_str(), event)));
             all.insert(info.id, Arc::new(it));
@@ -243,6 +285,31 @@ mod tests {
     fn texts(it: &mut Monitored, seen: &Directory, is_readable: bool, now: Instant) -> Vec<String> {
         let events = it.observe(seen.clone(), |_| is_readable, now);
         events.iter().map(|event| format!("{} {}", event.channel, event.text("m"))).collect()
+    }
+
+    #[test]
+    fn a_candidate_is_listed_once_as_down_also_while_it_restarts() {
+        let now = Instant::now();
+        let mut it = Monitored::new(at(1, 1), now);
+        it.replicas = vec![Instance::new(at(2, 1), now), Instance::new(at(3, 2), now)];
+        for live in [vec![at(1, 1), at(2, 1), at(3, 1)], vec![at(1, 1)]] {
+            reconcile(&mut it.nodes, live, "+slave", now);
+            let listed = Vec::from_iter(it.candidates().map(|one| (one.at, one.down_since)));
+            assert_eq!(listed, [(at(3, 1), Some(now))]);
+            assert_eq!(it.replica_count(), 3);
+        }
+        it.replicas.clear();
+        assert_eq!(it.replica_count(), 0);
+    }
+
+    #[test]
+    fn only_a_home_that_has_long_been_in_doubt_abstains() {
+        let (now, home, at_once) = (Instant::now(), ClusterId(1), Some(Duration::ZERO));
+        let mut it = Monitored::new(at(1, 1), now);
+        assert!(!it.abstains(home, at_once));
+        texts(&mut it, &Directory::default(), true, now);
+        assert!(it.abstains(home, at_once) && !it.abstains(ClusterId(2), at_once));
+        assert!(!it.abstains(home, None) && !it.abstains(home, Some(Duration::MAX)));
     }
 
     #[test]

@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 1024;
 
 /// Whether the connection's port has a command.
 fn has(session: &Session, spec: &Spec) -> bool {
-    !session.is_sentinel() || super::sentinel_port::has(spec.id)
+    if session.is_sentinel() { super::sentinel_port::has(spec.id) } else { !session.hides(spec.id) }
 }
 
 fn table(session: &Session) -> impl Iterator<Item = &'static Spec> {

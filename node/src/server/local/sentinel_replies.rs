@@ -42,11 +42,17 @@ pub(super) fn sentinel(session: &Session, command: &Command) -> Reply {
         };
     };
     let Some(it) = monitored(view) else { return not_known_yet() };
+    let abstains = it.abstains(cluster, session.shared.following().abstains_after);
     match name {
+        "get-master-addr-by-name" | "master" | "replicas" | "slaves" if abstains => {
+            Reply::error("IDONTKNOW the master may have been replaced: ask another Sentinel")
+        }
         "get-master-addr-by-name" => Reply::bulks(view.address(&it.master.at)),
         "master" => master(view, &it),
         "replicas" | "slaves" => {
-            Reply::Array(it.replicas.iter().map(|one| replica(view, one, &it.master)).collect())
+            let replicas = it.replicas.iter().map(|one| replica(view, one, &it.master));
+            let others = it.candidates().map(|one| replica(view, &one, &it.master));
+            Reply::Array(Vec::from_iter(replicas.chain(others)))
         }
         "sentinels" => Reply::Array(it.sentinels.iter().map(|one| peer(view, one)).collect()),
         "ckquorum" => quorum(&it),
@@ -114,7 +120,7 @@ fn info_line(view: &View<'_>) -> Option<String> {
         view.name,
         if it.master.down_since.is_some() { "sdown" } else { "ok" },
         view.address(&it.master.at).join(":"),
-        it.replicas.len(),
+        it.replica_count(),
         it.sentinels.len() + 1,
     ))
 }
@@ -136,7 +142,7 @@ fn master(view: &View<'_>, it: &Monitored) -> Reply {
     let epoch = view.map.home_of(view.info.id).map_or(0, |it| it.home.epoch);
     let more = vec![
         ("config-epoch", epoch.to_string()),
-        ("num-slaves", it.replicas.len().to_string()),
+        ("num-slaves", it.replica_count().to_string()),
         ("num-other-sentinels", it.sentinels.len().to_string()),
         ("quorum", "1".into()),
         ("failover-timeout", "180000".into()),
@@ -156,7 +162,8 @@ fn replica(view: &View<'_>, it: &Instance, master: &Instance) -> Reply {
         ("slave-repl-offset", "0".into()),
         ("replica-announced", "1".into()),
     ];
-    let id = node_id(&format!("{}/{}/replica", it.at.cluster, it.at.name));
+    let kind = if it.is_candidate { "candidate" } else { "replica" };
+    let id = node_id(&format!("{}/{}/{kind}", it.at.cluster, it.at.name));
     entry(view, it, "slave", [it.at.address.clone(), id], more)
 }
 
@@ -179,12 +186,14 @@ fn entry(
 ) -> Reply {
     let ([host, port], down_ms) = (view.address(&it.at), ms_since(it.down_since));
     let is_down = it.down_since.is_some();
+    // Ruby's redis-client ignores `s_down`, and go-redis can be told to ignore `disconnected`.
+    let link = if it.is_candidate { ",disconnected" } else { "" };
     let mut fields: Fields = vec![
         ("name", name),
         ("ip", host),
         ("port", port),
         ("runid", id),
-        ("flags", if is_down { format!("s_down,{role}") } else { role.to_owned() }),
+        ("flags", if is_down { format!("s_down,{role}{link}") } else { role.to_owned() }),
         ("link-pending-commands", "0".into()),
         ("link-refcount", "1".into()),
         ("last-ping-sent", "0".into()),

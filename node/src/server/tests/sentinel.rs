@@ -11,7 +11,7 @@ use std::time::Duration;
 
 async fn start(backend: Arc<Fake>) -> (Server, SocketAddr) {
     let server = Server::new(backend, ServerConfig::default()).unwrap();
-    server.follow_homes(Following { sentinel: true, cluster: false });
+    server.follow_homes(Following { sentinel: true, ..Following::default() });
     let port = server.listen_as(ClientPort::Plain, Persona::Sentinel, "127.0.0.1:0").await.unwrap();
     (server, port)
 }
@@ -93,5 +93,67 @@ async fn the_right_to_discover_is_all_that_a_user_needs() {
         answers(port, request, "-NOAUTH").await;
         answers(port, &format!("AUTH other pw\r\n{request}"), "-NOPERM").await;
         answers(port, &format!("AUTH app pw\r\n{request}"), part).await;
+    }
+}
+
+#[tokio::test]
+async fn the_users_of_redis_sentinels_manual_work() {
+    let (server, port) = start(Fake::new()).await;
+    let plain = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
+    answers(plain, "ACL SETUSER other -sentinel|myid", "Unknown command").await;
+    for user in [
+        "admin ON >admin-password allchannels +@all",
+        "sentinel-user ON >user-password -@all +auth +client|getname +client|id +client|setname \
+         +command +hello +ping +role +sentinel|get-master-addr-by-name +sentinel|master \
+         +sentinel|myid +sentinel|replicas +sentinel|sentinels +sentinel|masters",
+        "default off",
+    ] {
+        answers(plain, &format!("ACL SETUSER {user}"), "+OK").await;
+    }
+    for (request, part) in [
+        ("CLIENT SETNAME me\r\nCLIENT GETNAME", "$2\r\nme"),
+        ("CLIENT ID", "+OK\r\n:"),
+        ("COMMAND COUNT", "+OK\r\n:"),
+        ("HELLO 3", "sentinel"),
+        ("PING", "+PONG"),
+        ("ROLE", "$8\r\nsentinel"),
+        ("SENTINEL GET-MASTER-ADDR-BY-NAME absent", "*-1"),
+        ("SENTINEL MASTER absent", "No such master"),
+        ("SENTINEL MASTERS", "+OK\r\n*"),
+        ("SENTINEL MYID", "$40\r\n"),
+        ("SENTINEL REPLICAS absent", "No such master"),
+        ("SENTINEL SENTINELS absent", "No such master"),
+        ("SUBSCRIBE +switch-master", ":1\r\n"),
+    ] {
+        answers(port, request, "-NOAUTH").await;
+        answers(port, &format!("AUTH sentinel-user user-password\r\n{request}"), part).await;
+    }
+    let stored = talk(plain, b"AUTH admin admin-password\r\nACL LIST\r\n").await;
+    assert!(stored.contains("+sentinel|master ") && !stored.contains("myid"), "{stored}");
+}
+
+/// Replays how StackExchange.Redis 2.8 decides what kind of server it has reached.
+async fn is_taken_for_a_sentinel(port: SocketAddr) -> bool {
+    let replies = talk(port, b"AUTH u p\r\nSENTINEL MASTERS\r\nINFO server\r\n").await;
+    replies.starts_with("+OK\r\n*") && !replies.contains("redis_mode:standalone")
+}
+
+#[tokio::test]
+async fn a_rule_or_an_option_keeps_a_data_port_from_being_taken_for_a_sentinel() {
+    for (persona, hides_command, rule, expected) in [
+        (Persona::Node, false, "", true),
+        (Persona::Node, false, "-sentinel", false),
+        (Persona::Node, false, "+info", false),
+        (Persona::Node, true, "", false),
+        (Persona::Replica, true, "", false),
+        (Persona::Forwarding, false, "", false),
+        (Persona::Sentinel, true, "", true),
+    ] {
+        let server = Server::new(Fake::new(), ServerConfig::default()).unwrap();
+        server.follow_homes(Following { hides_command, ..Following::default() });
+        let plain = server.listen(ClientPort::Plain, "127.0.0.1:0").await.unwrap();
+        let port = server.listen_as(ClientPort::Plain, persona, "127.0.0.1:0").await.unwrap();
+        answers(plain, &format!("ACL SETUSER u on >p ~* &* +@all -@dangerous {rule}"), "+OK").await;
+        assert_eq!(is_taken_for_a_sentinel(port).await, expected, "{persona:?} {rule}");
     }
 }
