@@ -211,7 +211,7 @@ fn replicas(sentinel: &str, name: &str, accepted: fn(&str) -> bool) -> BTreeSet<
 fn stackexchange_redis_connects_to_another_database_and_knows_every_later_master() {
     let _machine = busy();
     let option = "sentinel_lists_candidates=true";
-    let demo = Demo::start_with_sentinel(&["--rtt", "10ms", "--partitions", "1", "--set", option]);
+    let demo = Demo::start_with_sentinel(&["--rtt", "10ms", "--set", option]);
     let nodes = |region: &str| [0, 1, 2].map(|node| demo.address(region, node, "resp"));
     let all = BTreeSet::from_iter([nodes("east"), nodes("west")].concat());
     let master_in = |region: &str, asked: &str| {
