@@ -61,6 +61,18 @@
       ansible.builtin.import_role: { name: flotilla, tasks_from: namespaces }
       when: flotilla_adding_region and not ansible_check_mode
 
+# A missing copy stops its links, for which the following plays wait.
+- name: Add the missing copies of declared namespaces
+  hosts: flotilla
+  strategy: linear
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Apply
+      ansible.builtin.include_role: { name: flotilla, tasks_from: declared }
+      vars: { flotilla_only_copies: true }
+      when: flotilla_namespaces is defined
+
 - name: Restart outdated nodes
   hosts: flotilla
   gather_facts: false
@@ -93,6 +105,17 @@
   tasks:
     - name: Wait
       ansible.builtin.import_role: { name: flotilla, tasks_from: settle }
+
+- name: Create the declared namespaces
+  hosts: flotilla
+  strategy: linear
+  gather_facts: false
+  any_errors_fatal: true
+  tasks:
+    - name: Apply
+      ansible.builtin.include_role: { name: flotilla, tasks_from: declared }
+      vars: { flotilla_only_copies: false }
+      when: flotilla_namespaces is defined
 
 - name: Give the databases the home that the topology file selects
   hosts: flotilla

@@ -5,6 +5,7 @@ mod bench;
 mod chaos;
 mod clean;
 mod dashboard;
+mod declared;
 mod drill;
 mod hints;
 mod import;

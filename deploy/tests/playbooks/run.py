@@ -2,8 +2,9 @@
 
     run.py BINARY PHASE...
 
-The first phase is `deploy`, `stretched` or `zero_rpo`. The others continue from `deploy`, in the
-order given. Each runs its playbooks twice, and the second run must change nothing.
+The first phase is `deploy`, `stretched`, `zero_rpo` or `namespaces`, which `namespace_edits` may
+follow. The others continue from `deploy`, in the order given. Each runs its playbooks twice, and the
+second run must change nothing.
 """
 
 import json
@@ -46,6 +47,28 @@ address = "10.0.3.11"
 datacenter = "tokyo"
 roles = ["node", "pd", "syncer"]
 """
+SMALL_PAIR = """
+settings.node.protected_mode = false
+[[rtt]]
+between = ["paris", "virginia"]
+rtt = "80ms"
+""" + "".join(
+    f"""
+[[datacenter]]
+name = "{name}"
+[[cluster]]
+id = {number}
+name = "{name}"
+datacenters = ["{name}"]
+replicas = 1
+[[host]]
+name = "{name}-1"
+address = "10.0.{number}.11"
+datacenter = "{name}"
+roles = ["node", "pd", "syncer"]
+"""
+    for number, name in enumerate(("paris", "virginia"), 1)
+)
 # YAML would read this name as a boolean.
 SPARE = '\n[[host]]\nname = "no"\naddress = "10.0.1.14"\ndatacenter = "paris"\n'
 # Jinja, a shell, systemd and TOML would each change this text if they interpreted it.
@@ -472,6 +495,45 @@ class Scenario:
         output = self.play("deploy.yml")
         assert changes(output) == 0 and "does not hold for default, 1, " in output, output
         assert not any(automatic for _, automatic, _ in policies())
+
+    def await_home(self, namespace: str, home: str) -> None:
+        def accepts(cluster: str) -> bool:
+            client = self.client(f"{cluster}-1")
+            return succeeds(client, "SELECT", namespace) and succeeds(client, "SET", "by", cluster)
+
+        wait_for(f"{home} is the home of {namespace}", lambda: accepts(home))
+        assert list(filter(accepts, ("paris", "virginia"))) == [home]
+
+    def namespaces(self) -> None:
+        """From nothing to two declared namespaces with different homes, on one host per region."""
+        parts = (REPOSITORY / f"deploy/examples/{it}.toml" for it in ("witness-site", "namespaces"))
+        text = SMALL_PAIR + "".join(it.read_text() for it in parts)
+        self.boot_hosts(text)
+        self.shell("sudo dpkg -i flotilla_*.deb && touch topology.toml")
+        self.edit(lambda _: text)
+        self.play_twice("deploy.yml", flotilla_topology="topology.toml")
+        self.await_home("orders", "paris")
+        self.await_home("queues", "virginia")
+        assert "automatic failover of orders: writes wait" in self.flotilla("status")
+
+    def namespace_edits(self) -> None:
+        """A new entry restarts nothing, a moved home stays, and a new region gets every copy."""
+        before = self.processes()
+        self.flotilla("switchover", "--to=paris", "--namespace=queues")
+        self.edit(lambda text: text + '[[namespace]]\nname = "carts"\npartitions = 1\n')
+        for flag, copies in (("--check", 0), ("--limit=virginia-1", 2)):
+            output = self.play("deploy.yml", flag)
+            assert "flotilla namespace home queues virginia" in output, output
+            assert self.flotilla("namespace", "list").count("carts") == copies
+        assert self.processes() == before
+        self.await_home("queues", "paris")
+
+        self.boot_hosts(TOKYO)
+        self.edit(lambda text: text + TOKYO + '[[rtt]]\nbetween = "tokyo, london"\nrtt = "220ms"\n')
+        self.play_twice("add-region.yml", flotilla_allow_downtime="paris,virginia,london")
+        assert self.flotilla("namespace", "list").count("50.0 GiB") == 3
+        client = self.client("tokyo-1")
+        assert (client.call("SELECT", "queues"), client.call("GET", "by")) == ("OK", "paris")
 
     def show_logs(self) -> None:
         for name, host in self.hosts.items():

@@ -57,6 +57,12 @@ fn an_rpo_of_zero_deploys_an_automatic_home_that_later_runs_leave_alone() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn declared_namespaces_are_deployed_with_their_homes_and_reach_a_new_region() {
+    run(&["namespaces", "namespace_edits"]);
+}
+
+#[test]
 fn rendering_reports_changes_and_invalid_files_in_json() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("site").display().to_string();

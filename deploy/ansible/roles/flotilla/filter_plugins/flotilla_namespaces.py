@@ -39,7 +39,7 @@ def creation(namespace: Any, source: Any, target: Any, is_served: bool) -> list[
     ]
 
 
-def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
+def namespace_commands(status: Any, may_enable_sync: bool, declared: list[str]) -> list[list[str]]:
     """The arguments of each `flotilla` command to run."""
     maps = [cluster["map"] for cluster in status["clusters"]]
     # The staging namespace of a split belongs to its cluster alone.
@@ -47,10 +47,12 @@ def namespace_commands(status: Any, may_enable_sync: bool) -> list[list[str]]:
     synced = {it["name"]: (it, map_) for it, map_ in copies if it["synced"]}
     # A database that only the new cluster has is created empty elsewhere, which ends its loading.
     served = {it["name"] for it, _ in copies if not it.get("from_peers")}
+    # `namespace apply` copies these, with their size limits.
+    applied = served.intersection(declared)
     commands, creations = [], []
     for target in maps:
         there = {it["name"]: it["synced"] for it in target["namespaces"]}
-        missing = [name for name in synced if name not in there]
+        missing = [name for name in synced if name not in there and name not in applied]
         creations += [creation(*synced[name], target, name in served) for name in missing]
         unsynced = [name for name in synced if name in there and not there[name]]
         if unsynced and not may_enable_sync:

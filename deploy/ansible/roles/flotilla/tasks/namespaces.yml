@@ -13,5 +13,7 @@
   flotilla_command:
     argv: "{{ item }}"
   changed_when: true
-  loop: "{{ flotilla_status.json | flotilla_namespace_commands(flotilla_enable_sync | bool) }}"
+  loop: >-
+    {{ flotilla_status.json
+       | flotilla_namespace_commands(flotilla_enable_sync | bool, flotilla_namespaces | default([])) }}
   run_once: true
