@@ -124,6 +124,7 @@ test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T
 	@./.ci/setup-valkey
 	@./.ci/setup-kvrocks
 	@./.ci/setup-helm
+	@./.ci/setup-kubernetes
 	$(END_TO_END) --ignored $(or $(T),$(addprefix --skip ,$(PACKAGED_TESTS)))
 
 test-packaged: setup-test rocksdb-$(ROCKSDB) package ## the demo from each package; timing tests and playbooks (root), or T=name

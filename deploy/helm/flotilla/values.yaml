@@ -13,6 +13,9 @@ cluster:
 
 clusterDomain: cluster.local
 
+# The address on which every port listens. Pods with only IPv6 need "::".
+listenHost: 0.0.0.0
+
 # Text of a topology file that names this cluster and its peers. Empty: no peers.
 topology: ""
 
@@ -45,6 +48,20 @@ node:
   readinessPath: /serving
   # The Service at which clients reach any ready node.
   service: {type: ClusterIP, annotations: {}}
+  # A Service for each pod, for Sentinel and cluster clients outside the pod network. Empty type:
+  # none. Set passwordSecret first. `addresses` are the host:port pairs of the Services' plain
+  # ports, by pod ordinal. All clients are given these hosts, and the other ports keep their
+  # numbers, so use the type LoadBalancer.
+  external: {type: "", annotations: {}, addresses: []}
+
+# A pod that replaces outdated nodes, each once `flotilla member ok-to-stop` agrees. It has a Role
+# for this release's nodes, runs where PD may run, and needs an image of 0.2.0 or later with bash
+# and openssl, as deploy/Dockerfile builds it. Without it, or with pd.bootstrap.replicas below 3,
+# Kubernetes replaces the nodes, even while another one is down.
+updater:
+  enabled: true
+  resources:
+    requests: {cpu: 20m, memory: 64Mi}
 
 pd:
   replicas: 1          # more need etcdEndpoints

@@ -11,6 +11,13 @@
 {{- else }}0{{ end }}
 {{- end }}
 
+{{/* Not empty if the updater replaces the nodes. Takes the root. With fewer than three replicas,
+`ok-to-stop` never says yes. After `--reuse-values`, the key `updater` may be missing. */}}
+{{- define "flotilla.hasUpdater" -}}
+{{- $isOff := eq (toString (.Values.updater).enabled) "false" }}
+{{- if not (or $isOff (.Values.witness).enabled (lt (int .Values.pd.bootstrap.replicas) 3)) }}true{{ end }}
+{{- end }}
+
 {{/* The label `cluster` of the metrics. Takes the root. */}}
 {{- define "flotilla.cluster" -}}
 {{ if (.Values.witness).enabled }}{{ .Values.witness.name }}{{ else }}{{ .Values.cluster.name }}{{ end }}
@@ -33,10 +40,12 @@ app.kubernetes.io/component: {{ .role }}
 {{- $values := get $all .role }}
 {{- $pod := printf "%s-%d" (include "flotilla.name" .) .ordinal }}
 {{- $host := include "flotilla.host" . }}
+{{- $bind := default "0.0.0.0" $all.listenHost | toString | trimAll "[]" }}
+{{- if contains ":" $bind }}{{ $bind = printf "[%s]" $bind }}{{ end }}
 {{- $listen := dict }}
 {{- $advertise := dict }}
 {{- range $name, $port := omit $values.ports "sentinel" "forwarding" }}
-  {{- $_ := set $listen (snakecase $name) (printf "0.0.0.0:%d" (int $port)) }}
+  {{- $_ := set $listen (snakecase $name) (printf "%s:%d" $bind (int $port)) }}
   {{- $_ := set $advertise (snakecase $name) (printf "%s:%d" $host (int $port)) }}
 {{- end }}
 {{- $own := printf "/etc/flotilla/tls/%s-%s" .role $pod }}
@@ -79,6 +88,15 @@ app.kubernetes.io/component: {{ .role }}
   {{- end }}
   {{- if and (eq .role "syncer") $values.external.addresses }}
     {{- $_ := set $advertise "link" (index $values.external.addresses .ordinal) }}
+  {{- end }}
+  {{- if and (eq .role "node") ($values.external).addresses }}
+    {{- if lt (len $values.external.addresses) (int $values.replicas) }}
+      {{- fail "node.external.addresses needs one address for each node" }}
+    {{- end }}
+    {{- $address := toString (index $values.external.addresses .ordinal) }}
+    {{- $outside := regexReplaceAll ":[0-9]+$" $address "" }}
+    {{- $_ := set $advertise "resp" $address }}
+    {{- $_ := set $advertise "cluster_resp" (printf "%s:%d" $outside (int $values.ports.clusterResp)) }}
   {{- end }}
   {{- $_ := set $config "pd" $pds }}
   {{- $_ := set $config "datacenter" (toString $all.cluster.datacenter) }}

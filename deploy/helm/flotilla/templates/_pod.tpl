@@ -2,7 +2,7 @@
 
 {{- define "flotilla.pod" -}}
 terminationGracePeriodSeconds: 30
-automountServiceAccountToken: false
+automountServiceAccountToken: {{ default false .hasToken }}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson .root.Values.image.pullSecrets }}
 nodeSelector: {{ toJson .values.nodeSelector }}

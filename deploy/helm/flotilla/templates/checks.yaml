@@ -55,6 +55,22 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- if not (regexMatch `^([0-9]+(\.[0-9]+){3}|\[?([0-9a-fA-F]*:){2,7}[0-9a-fA-F]*\]?)$` (toString (default "::" .listenHost))) }}
+{{- fail "listenHost must be an IP address without a port, such as 0.0.0.0 or ::" }}
+{{- end }}
+{{- with (.node.external).addresses }}
+{{- range . }}
+{{- if not (regexMatch `^([-.\w]+|\[[0-9a-fA-F:]+\]):[0-9]+$` (toString .)) }}
+{{- fail (printf "node.external.addresses: %v is not host:port" .) }}
+{{- end }}
+{{- end }}
+{{- if ne (len .) (len (uniq .)) }}
+{{- fail "node.external.addresses names an address twice: each node needs its own" }}
+{{- end }}
+{{- if ((fromToml $.Values.node.config).advertise).resp }}
+{{- fail "advertise.resp in node.config would replace node.external.addresses: remove it" }}
+{{- end }}
+{{- end }}
 {{- if and .syncer.external.addresses (lt (len .syncer.external.addresses) (int .syncer.replicas)) }}
 {{- fail "syncer.external.addresses needs one address for each syncer" }}
 {{- end }}

@@ -12,6 +12,9 @@ spec:
   podMetricsEndpoints:
     - port: http
       interval: 15s
+      # The Operator labels each target with its Kubernetes `namespace`. Without this, that would
+      # replace the label of the same name by which the alert rules tell Flotilla's namespaces apart.
+      honorLabels: true
       # The alert rules need `job` and `cluster`.
       relabelings:
         - {targetLabel: job, replacement: flotilla}

@@ -47,20 +47,33 @@ spec:
 {{- if and $replicas ($values.external).type }}
 {{- range $ordinal := until $replicas }}
 ---
-# Other clusters dial each pod by itself.
+# Other clusters, or their clients, dial each pod by itself.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-{{ $ordinal }}-external
   labels: {{- include "flotilla.selector" $of | nindent 4 }}
-  annotations: {{ toJson $values.external.annotations }}
+  annotations: {{ toJson (default dict $values.external.annotations) }}
 spec:
   type: {{ quote $values.external.type }}
   publishNotReadyAddresses: true
   selector:
     statefulset.kubernetes.io/pod-name: {{ $name }}-{{ $ordinal }}
   ports:
-    {{- if ne $role "syncer" }}
+    {{- if eq $role "node" }}
+    - {name: resp, port: {{ int $values.ports.resp }}}
+    - {name: cluster-resp, port: {{ int $values.ports.clusterResp }}}
+    {{- with int $values.ports.sentinel }}
+    - {name: sentinel, port: {{ . }}}
+    - {name: sentinel-replica, port: {{ add1 . }}}
+    {{- end }}
+    {{- with int $values.ports.forwarding }}
+    - {name: forwarding, port: {{ . }}}
+    {{- end }}
+    {{- with int (fromToml $values.config).replica_port }}
+    - {name: replica, port: {{ . }}}
+    {{- end }}
+    {{- else if ne $role "syncer" }}
     - {name: rpc, port: {{ int $values.ports.rpc }}}
     {{- else }}
     - {name: link, port: {{ int $values.ports.link }}, protocol: UDP}

@@ -13,8 +13,12 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: {{ $replicas }}
-  # No node is ready before a majority runs. Updates still replace one pod at a time.
+  # No node is ready before a majority runs.
   podManagementPolicy: Parallel
+  {{- if and (eq $role "node") (include "flotilla.hasUpdater" $) }}
+  # See updater.yaml. With a client-side apply, the null does the work of its hook.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  {{- end }}
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "flotilla.selector" $of | nindent 6 }}
@@ -26,7 +30,7 @@ spec:
         checksum/config: {{ include "flotilla.config" (dict "root" $ "role" $role "ordinal" 0) | sha256sum | quote }}
         {{- if eq $role "pd" }}
         checksum/topology: {{ sha256sum $.Values.topology | quote }}
-        {{- else if eq $role "syncer" }}
+        {{- else if or (eq $role "syncer") ($values.external).addresses }}
         checksum/addresses: {{ toJson $values.external.addresses | sha256sum | quote }}
         {{- end }}
         flotilla/cluster: {{ include "flotilla.cluster" $ | quote }}
