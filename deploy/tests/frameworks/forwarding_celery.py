@@ -9,8 +9,37 @@ import time
 from celery.exceptions import CeleryError
 from celery_job import app
 from kombu.exceptions import KombuError
+from kombu.transport.redis import Transport
 from ledger import REGION, new_job, record
-from redis import RedisError
+from redis import Redis, RedisError
+from redis.exceptions import TryAgainError
+
+parse_response = Redis.parse_response
+deliver = Transport._deliver
+
+
+def parse_and_record(client, connection, command, **options):
+    """Records each BRPOP that may have removed a job without returning it."""
+    try:
+        return parse_response(client, connection, command, **options)
+    except RedisError as error:
+        if command == "BRPOP" and not isinstance(error, TryAgainError):
+            record("unanswered", f"{REGION}:{time.time_ns()} {error}")
+        raise
+
+
+def deliver_and_record(transport, message, queue):
+    """Records each popped job that kombu drops because it cannot add it to `unacked`."""
+    try:
+        deliver(transport, message, queue)
+    except RedisError:
+        if job := message["headers"].get("id"):
+            record("dropped", job)
+        raise
+
+
+Redis.parse_response = parse_and_record
+Transport._deliver = deliver_and_record
 
 
 @app.task(name="echo")

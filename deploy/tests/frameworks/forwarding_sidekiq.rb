@@ -6,6 +6,26 @@ def record(event, job)
   File.write(ENV.fetch("LEDGER"), "#{event} #{job}\n", mode: "a")
 end
 
+# Records each BRPOP that may have removed a job without returning it. This is below the client's
+# retry, which hides a broken connection.
+module RecordUnanswered
+  def process(commands)
+    return super unless commands.dig(0, 0) == :brpop
+
+    super do
+      reply = yield
+    rescue Redis::BaseError => e
+      reply = e
+      raise
+    ensure
+      if reply.is_a?(Redis::BaseError) && !reply.message.start_with?("TRYAGAIN")
+        record("unanswered", "#{ENV.fetch("REGION")}:#{Time.now.to_f} #{reply.inspect}")
+      end
+    end
+  end
+end
+Redis::Client.prepend(RecordUnanswered)
+
 class RecordRun
   include Sidekiq::Worker
 

@@ -14,9 +14,6 @@ use std::path::PathBuf;
 /// The home's workers win most jobs of `shared`, so each region also serves a queue of its own.
 /// No worker serves `kept`, so only the store could lose its jobs.
 const QUEUES: &str = "east,west,shared,kept";
-/// Sidekiq and Celery fetch with `BRPOP`, so a job is lost if the home dies between a pop and its
-/// reply, as with Redis. Each region's worker has one pop in flight.
-const POPS_IN_FLIGHT: usize = REGIONS.len();
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Framework {
@@ -116,12 +113,18 @@ impl Application {
         served
     }
 
-    /// Waits until all but `lost_max` of `jobs` have run, and returns the rest.
-    fn runs(&self, jobs: &BTreeSet<String>, lost_max: usize) -> BTreeSet<String> {
+    /// Waits until each of `jobs` has run, or is matched by one of the `unanswered` pops, which
+    /// start with their worker's region. Returns the jobs that have not run.
+    fn runs(&self, jobs: &BTreeSet<String>, unanswered: &BTreeSet<String>) -> BTreeSet<String> {
         eventually(&format!("{:?} runs its acknowledged jobs", self.framework), || {
             let missing = jobs - &self.recorded("ran");
-            if missing.len() > lost_max {
-                return Err(format!("{missing:?}{}", self.output()));
+            // Only a region's own worker pops from that region's queue.
+            let is_matched = |region: &str| {
+                let lost = missing.iter().filter(|job| job.split(':').nth(1) == Some(region));
+                lost.count() <= unanswered.iter().filter(|pop| pop.starts_with(region)).count()
+            };
+            if missing.len() > unanswered.len() || !REGIONS.into_iter().all(is_matched) {
+                return Err(format!("{missing:?}, unanswered: {unanswered:?}{}", self.output()));
             }
             Ok(missing)
         })
@@ -149,7 +152,7 @@ fn survive_switchover(demo: &Demo, applications: &[Application]) {
     let mut home = demo.redis("east", 0);
     for application in applications {
         let jobs = application.kept_everything(&mut home);
-        application.runs(&jobs, 0);
+        application.runs(&jobs, &BTreeSet::new());
         if application.framework == Framework::Celery {
             assert!(application.recorded("exited").is_empty(), "{}", application.output());
             for job in jobs {
@@ -159,11 +162,17 @@ fn survive_switchover(demo: &Demo, applications: &[Application]) {
     }
 }
 
-/// A killed home loses only the jobs of [`POPS_IN_FLIGHT`]. Its clients resume when it returns.
+/// A killed home loses a job only if a worker recorded that it dropped that job, or that a `BRPOP`
+/// had no usable reply. The home's clients resume when it returns.
 fn survive_killed_home(demo: &Demo, applications: &[Application]) {
     demo.automate(&["--wait-regions", "1"]);
     demo.is_protected("east");
     all_make_progress(applications, &REGIONS, "--wait-regions 1");
+    for application in applications {
+        for event in ["dropped", "unanswered"] {
+            assert_eq!(application.recorded(event), BTreeSet::new(), "{event} before the kill");
+        }
+    }
     demo.ctl(&["kill", "east"]);
     all_make_progress(applications, &["west"], "the home's death");
     let mut home = demo.redis("west", 0);
@@ -176,16 +185,17 @@ fn survive_killed_home(demo: &Demo, applications: &[Application]) {
     for (application, mut early) in applications.iter().zip(early) {
         let framework = application.framework;
         let later = &application.kept_everything(&mut home) - &early;
-        application.runs(&later, 0);
+        application.runs(&later, &BTreeSet::new());
         if framework == Framework::Celery {
             // Celery delivers these again after its visibility timeout of an hour.
             let unacked = home.call(&["HVALS", "unacked"]);
             early.retain(|job| !unacked.contains(job.as_str()));
             println!("Celery workers that were restarted: {:?}", application.recorded("exited"));
         }
-        let pops = matches!(framework, Framework::Celery | Framework::Sidekiq);
-        let lost = application.runs(&early, if pops { POPS_IN_FLIGHT } else { 0 });
-        println!("{framework:?}: jobs that never reached a worker: {lost:?}");
+        let dropped = application.recorded("dropped");
+        let unanswered = application.recorded("unanswered");
+        let lost = application.runs(&(&early - &dropped), &unanswered);
+        println!("{framework:?}: dropped {dropped:?}, lost {lost:?} in the pops {unanswered:?}");
     }
 }
 
