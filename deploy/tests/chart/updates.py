@@ -97,7 +97,13 @@ def a_bad_configuration_costs_one_node_until_the_rollback():
 
 
 def a_cold_start_scaling_and_an_uninstall_end():
-    kubernetes.kubectl("delete", "pods", "--all", WAIT[1])
+    def uids():
+        return {pod["metadata"]["uid"] for pod in kubernetes.pods().values()}
+
+    # kubectl's own wait can take the new pod of the same name for the old one.
+    old = uids()
+    kubernetes.kubectl("delete", "pods", "--all", "--wait=false")
+    eventually("all pods are new", lambda: not old & uids())
     serves()
     deploy("--set=image.tag=next,node.replicas=4", *WAIT)
     deploy("--set=image.tag=next")
