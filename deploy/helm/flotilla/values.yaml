@@ -57,9 +57,10 @@ node:
 # A pod that replaces outdated nodes, each once `flotilla member ok-to-stop` agrees. It has a Role
 # for this release's nodes, runs where PD may run, and needs an image of 0.2.0 or later with bash
 # and openssl, as deploy/Dockerfile builds it. Without it, or with pd.bootstrap.replicas below 3,
-# Kubernetes replaces the nodes, even while another one is down.
+# Kubernetes replaces the nodes, even while another one is down. Turn it on, unless a script needs
+# `kubectl rollout status` for the nodes, which then fails.
 updater:
-  enabled: true
+  enabled: false
   resources:
     requests: {cpu: 20m, memory: 64Mi}
 

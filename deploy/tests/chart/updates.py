@@ -13,6 +13,7 @@ WAIT = ["--wait", f"--timeout={PATIENCE_SECONDS}s"]
 ports = free_ports("resp", "clusterResp", "rpc", "http")
 values = {
     "node": {"ports": ports},
+    "updater": {"enabled": True},
     "pd": {"ports": free_ports("rpc", "http"), "bootstrap": {"databases": 1}},
 }
 

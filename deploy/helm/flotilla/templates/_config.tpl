@@ -14,7 +14,7 @@
 {{/* Not empty if the updater replaces the nodes. Takes the root. With fewer than three replicas,
 `ok-to-stop` never says yes. After `--reuse-values`, the key `updater` may be missing. */}}
 {{- define "flotilla.hasUpdater" -}}
-{{- $isOff := eq (toString (.Values.updater).enabled) "false" }}
+{{- $isOff := ne (toString (.Values.updater).enabled) "true" }}
 {{- if not (or $isOff (.Values.witness).enabled (lt (int .Values.pd.bootstrap.replicas) 3)) }}true{{ end }}
 {{- end }}
 
