@@ -270,8 +270,16 @@ fn copy_differences(declared: &Namespace, map: &ClusterMap, info: &NamespaceInfo
     let edit = || "that cannot be undone, so change the file".to_owned();
     let mut found = Vec::new();
     if let Some(wanted) = declared.partitions.filter(|wanted| *wanted != partitions) {
-        let split = run("split", &format!(" --partitions {wanted}"));
-        let remedy = if wanted > partitions { split } else { edit() };
+        let remedy = if wanted < partitions {
+            edit()
+        } else if !wanted.is_multiple_of(partitions) {
+            "a split needs a multiple of that, so change the file".to_owned()
+        } else if info.spec.synced {
+            // A home refuses to be split by itself.
+            format!("run `flotilla namespace split {name} --partitions {wanted} --all-clusters`")
+        } else {
+            run("split", &format!(" --partitions {wanted}"))
+        };
         found.push(format!("partitions = {partitions}: {remedy}"));
     }
     if declared.synced != info.spec.synced {

@@ -122,6 +122,16 @@ fn a_moved_home_a_split_and_a_manual_policy_stay_and_are_reported() {
 }
 
 #[test]
+fn only_a_split_that_the_home_accepts_is_advised() {
+    for (wanted, remedy) in [(4, "--partitions 4 --all-clusters`"), (3, "change the file")] {
+        let mut world = World::new(LINKED, &format!("name = 'jobs'\npartitions = {wanted}"));
+        world.add(PARIS, "jobs", 2, Some(PARIS));
+        let differences = world.plan().differences;
+        assert!(differences[0].ends_with(remedy), "{differences:?}");
+    }
+}
+
+#[test]
 fn no_empty_home_is_created_and_no_copy_without_a_source() {
     let mut world = World::new(LINKED, JOBS);
     world.add(PARIS, "jobs", 2, Some(VIRGINIA));
