@@ -48,6 +48,7 @@ datacenter = "tokyo"
 roles = ["node", "pd", "syncer"]
 """
 SMALL_PAIR = """
+deploy.ssh_user = "admin"
 settings.node.protected_mode = false
 [[rtt]]
 between = ["paris", "virginia"]
