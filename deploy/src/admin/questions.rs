@@ -46,6 +46,7 @@ mod tests {
         ("member drain, member replace, namespace alter", "each group keeps its log and a quorum"),
         ("member remove", "PD refuses a member that is alive or has replicas"),
         ("namespace create, namespace colocate, namespace publish", "changes no key"),
+        ("namespace apply", "creates no empty home beside a copy, and moves no home"),
         ("namespace split", "PD deletes the old groups only once the new ones serve"),
         ("namespace end-loading", "changes no key, and says what clients may miss"),
         ("namespace snapshot, namespace purge-log", "keeps all rows, and the log that peers lack"),
