@@ -100,7 +100,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     let _machine = busy();
     let demo = Demo::start(&["--load", "--rtt", "10ms"]);
     let prometheus = Prometheus::scraping(&demo);
-    demo.does_when_possible(&["namespace", "create", "jobs", "--home=west", "--all-clusters"]);
+    demo.does(&["namespace", "create", "jobs", "--home=west", "--all-clusters"]);
     let mut forwarding = select(Redis::new(&demo.address("east", 0, "forwarding")), "jobs");
     let mut forward = || eventually("a forwarded write", || forwarding.try_call(&["INCR", "n"]));
     forward();
