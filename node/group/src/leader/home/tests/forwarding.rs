@@ -189,6 +189,6 @@ fn from_level_5_a_standby_keeps_its_earlier_writes_while_the_former_home_returns
         solo.set_peers(3, &[2, 3], &[]);
         assert_eq!(solo.has_earlier_writes(2, 3), is_kept);
         solo.hear(3, &statement(3, 3));
-        assert!(!solo.has_earlier_writes(3, 3), "each assignment is checked anew");
+        assert!(!solo.has_earlier_writes(3, 3), "each assignment is checked again");
     }
 }
