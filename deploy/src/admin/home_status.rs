@@ -42,7 +42,7 @@ pub async fn ask(cluster: ClusterId, pds: &Pds) -> Option<FailoverStatus> {
 }
 
 /// One line for all automatic namespaces in the same state, and a note for each split set.
-pub fn automatic(status: &FailoverStatus) -> Vec<String> {
+pub fn automatic(status: &FailoverStatus, own: ClusterId) -> Vec<String> {
     let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in status.automatic() {
         let voters = status.voters.iter().map(|voter| match (voter.reachable, voter.voting) {
@@ -65,10 +65,15 @@ pub fn automatic(status: &FailoverStatus) -> Vec<String> {
             alone_after.map_or(String::new(), |seconds| format!(", alone after {seconds} s")),
             status.set.as_ref().map_or(String::new(), |set| format!(", {set} move together")),
             status.home,
-            if status.leased { "holds the lease" } else { "has NO lease" },
+            match status.leased {
+                true => "holds the lease",
+                false if status.has_voter(own) => "has NO lease",
+                false => "is the home",
+            },
             voters.collect::<Vec<_>>().join(", "),
             match &status.obstacle {
                 None => "a failover could happen now".to_owned(),
+                Some(_) if !status.has_voter(own) => "this cluster is NOT a voter".to_owned(),
                 Some(obstacle) => format!("no failover now: {obstacle}"),
             },
         );
@@ -111,7 +116,8 @@ mod tests {
                 "alone": false, "settled": true, "voters": [], "standbys": [],
             })
         });
-        automatic(&serde_json::from_value(json!({ "namespaces": namespaces })).unwrap())
+        let status = serde_json::from_value(json!({ "namespaces": namespaces })).unwrap();
+        automatic(&status, ClusterId(1))
     }
 
     #[test]

@@ -209,7 +209,7 @@ pub fn cluster(
     {
         writeln!(out, "  {line}")?;
     }
-    for line in failover.into_iter().flat_map(home_status::automatic) {
+    for line in failover.into_iter().flat_map(|it| home_status::automatic(it, map.cluster)) {
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {

@@ -152,6 +152,12 @@ impl NamespaceStatus {
         self.voters.iter().filter(|it| !it.voting).map(|it| it.name.clone()).collect()
     }
 
+    /// Whether a cluster is among the voters. One that was added later is not, and gets no claims
+    /// from the home, so its own status says nothing of the lease or the standbys.
+    pub fn has_voter(&self, id: ClusterId) -> bool {
+        self.voters.iter().any(|voter| voter.id == id)
+    }
+
     /// Whether the other voters are a majority.
     pub fn has_majority(&self) -> bool {
         2 * self.absent().len() < self.voters.len()

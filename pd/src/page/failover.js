@@ -75,7 +75,10 @@ function card(namespaces, state) {
 export function failoverCards(overview) {
   /** @type {Map<string, State[]>} */
   const alike = new Map();
+  const own = overview.clusters.find(({ here }) => here)?.name;
   for (const one of automatic(overview)) {
+    // Only a voter knows of the lease. The cluster's problems say that it is not one.
+    if (own && !one.voters.some(({ name }) => name === own)) continue;
     const takeover = overview.summary?.takeovers.find(({ namespace, to }) =>
       namespace === one.namespace && to === one.home);
     const state = { ...one, formerHome: takeover?.from };

@@ -389,7 +389,7 @@ impl State {
         // A witness may remember a namespace that a new deployment does not have.
         let exists = |name: &str| self.find_namespace(name).is_ok();
         for status in status.automatic().filter(|it| it.settled && exists(&it.namespace)) {
-            for what in problems(status) {
+            for what in problems(status, self.settings.cluster) {
                 namespaces.entry(what).or_default().push(&status.namespace);
             }
         }
@@ -398,10 +398,17 @@ impl State {
     }
 }
 
-/// The remedy depends on the other clusters' status, so only the crisis names it.
-fn problems(status: &NamespaceStatus) -> Vec<String> {
+/// The remedy for a lost home depends on the other clusters' status, so only the crisis names it.
+fn problems(status: &NamespaceStatus, own: ClusterId) -> Vec<String> {
     let (home, absent, mut lines) = (&status.home, status.absent().join("`, `"), Vec::new());
-    if !status.leased && status.adopted && !status.has_majority() {
+    if !status.has_voter(own) {
+        // A silent home may have been replaced, and the command would move the namespace back.
+        let remedy = match status.voters.iter().any(|it| it.name == *home && !it.reachable) {
+            true => format!(", and its home `{home}` does not answer"),
+            false => format!(": run `flotilla namespace home {} {home} --auto`", status.namespace),
+        };
+        lines.push(format!("does not have this cluster as a voter{remedy}"));
+    } else if !status.leased && status.adopted && !status.has_majority() {
         lines.push(format!(
             "has no lease, as far as this cluster can tell: `{absent}` do not vote; if they are \
              lost for good, see \"A region is down\" in the manual"
@@ -425,4 +432,41 @@ fn problems(status: &NamespaceStatus) -> Vec<String> {
         lines.push("acknowledges writes without waiting for another cluster".to_owned());
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_failover::record::Record;
+
+    #[test]
+    fn a_cluster_that_was_added_later_asks_for_a_vote_and_reports_no_lost_home() {
+        let [east, west, witness, added] = [1, 2, 3, 4].map(ClusterId);
+        let voters = [east, west, witness].into();
+        let policy = Policy {
+            guard: Guard { version: 257, automatic: true, voters, ..Guard::default() },
+            max_loss_ms: MAX_LOSS_MIN_MS,
+            since: 257,
+            first_home: Home { epoch: 1, cluster: east },
+            forced: None,
+            set: None,
+        };
+        let mut record = Record::new(policy);
+        record.enforcing.insert(east);
+        let records = Records::from([("jobs".to_owned(), record)]);
+        let start = |id: ClusterId| Voter::new(id, 7, (records.clone(), Default::default()), 0);
+        let names = [(east, "east".to_owned()), (added, "north".to_owned())].into();
+        let names = Names { names, witnesses: [witness].into() };
+        let mut voter = start(added);
+        let status = voter.status(&names, 0).namespaces.remove(0);
+        let silent = "does not have this cluster as a voter, and its home `east` does not answer";
+        assert_eq!(problems(&status, added), [silent]);
+
+        voter.hear(east, &start(east).gossip(added, 0), 0);
+        let status = voter.status(&names, 0).namespaces.remove(0);
+        let advice =
+            "does not have this cluster as a voter: run `flotilla namespace home jobs east --auto`";
+        assert_eq!(problems(&status, added), [advice]);
+        assert_eq!(status.obstacle.as_deref(), Some("`north` is not a voter, and cannot tell"));
+    }
 }

@@ -80,9 +80,12 @@ impl Voter {
         let (guard, home) = (&record.policy.guard, record.known.cluster);
         let voter = |&id: &ClusterId| self.voter_status(record, watch, id, names, now_ms);
         let voters: Vec<VoterStatus> = guard.voters.iter().map(voter).collect();
+        let unknown = (!guard.voters.contains(&self.me))
+            .then(|| format!("`{}` is not a voter, and cannot tell", names.of(self.me)));
         let standby = |voter: &VoterStatus| {
             let obstacle = self.standby_obstacle(record, watch, voter.id, now_ms);
-            StandbyStatus { name: voter.name.clone(), obstacle: obstacle.map(|it| it.to_string()) }
+            let obstacle = unknown.clone().or_else(|| obstacle.map(|it| it.to_string()));
+            StandbyStatus { name: voter.name.clone(), obstacle }
         };
         let standbys = voters.iter().filter(|voter| !voter.witness && voter.id != home);
         let standbys: Vec<StandbyStatus> = standbys.map(standby).collect();
@@ -101,7 +104,7 @@ impl Voter {
             leased: home_holds_lease(record, watch, now_ms),
             alone: guard.waits && home_is_alone(record, watch, now_ms),
             settled: now_ms >= watch.since_ms + IMPAIRED_MS,
-            obstacle: obstacle(&voters, &standbys, home, guard.majority()),
+            obstacle: unknown.or_else(|| obstacle(&voters, &standbys, home, guard.majority())),
             voters,
             standbys,
         }
