@@ -227,7 +227,15 @@ impl Entry<'_> {
             Some(home) => format!("its home in `{home}`"),
             None => "no home".to_owned(),
         };
-        Some(format!("`{name}` has {has}: run `flotilla namespace home {name} {wanted}`"))
+        Some(format!("`{name}` has {has}: {}", self.home_remedy(wanted)))
+    }
+
+    /// The command names a home. That may be fenced, or a silent cluster may know a later one.
+    fn home_remedy(&self, arguments: &str) -> String {
+        match obstacles(self.site, &self.observed.snapshot).is_empty() {
+            true => format!("run `flotilla namespace home {} {arguments}`", self.declared.name),
+            false => "see `flotilla status` first".to_owned(),
+        }
     }
 
     fn policy_difference(&self) -> Option<String> {
@@ -238,10 +246,8 @@ impl Entry<'_> {
             && wanted.strict.is_none_or(|strict| strict == has.strict)
             && wanted.alone_after_ms.is_none_or(|ms| Some(ms) == has.alone_after_ms);
         let has = if has.automatic { "another failover policy" } else { "automatic failover off" };
-        let (name, flags) = (&self.declared.name, wanted.flags());
-        (!is_met).then(|| {
-            format!("`{name}` has {has}: run `flotilla namespace home {name} {home} {flags}`")
-        })
+        let (name, arguments) = (&self.declared.name, format!("{home} {}", wanted.flags()));
+        (!is_met).then(|| format!("`{name}` has {has}: {}", self.home_remedy(&arguments)))
     }
 }
 

@@ -122,6 +122,19 @@ fn a_moved_home_a_split_and_a_manual_policy_stay_and_are_reported() {
 }
 
 #[test]
+fn no_move_to_a_fenced_or_silent_cluster_is_advised() {
+    let (mut fenced, mut down) = (World::new(LINKED, JOBS), World::new(LINKED, JOBS));
+    fenced.map(PARIS).peers[0].standing = Standing::Fenced;
+    down.observed.snapshot.statuses.remove(&VIRGINIA);
+    down.observed.snapshot.silent.insert(VIRGINIA, "timeout".into());
+    for mut world in [fenced, down] {
+        world.add(PARIS, "jobs", 2, Some(PARIS));
+        let expected = "`jobs` has its home in `paris`: see `flotilla status` first";
+        assert_eq!(world.plan().differences, [expected]);
+    }
+}
+
+#[test]
 fn only_a_split_that_the_home_accepts_is_advised() {
     for (wanted, remedy) in [(4, "--partitions 4 --all-clusters`"), (3, "change the file")] {
         let mut world = World::new(LINKED, &format!("name = 'jobs'\npartitions = {wanted}"));
