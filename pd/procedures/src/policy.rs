@@ -147,13 +147,23 @@ pub async fn apply(
             names.push(name);
         }
     }
+    let after = voter.status().await?;
+    for changed in after.automatic().filter(|it| names.contains(&it.namespace)) {
+        report.changed |=
+            before.namespace(&changed.namespace).is_some_and(|was| !same_voters(was, changed));
+    }
+    for change in partner_changes(&after, &names) {
+        report.say(format!("`{}` is in the same set, and gets the same voters", change.namespace));
+        report.changed = true;
+        voter.change(change).await?;
+    }
     if let Some(set) = set {
         let is_formed = |status: &FailoverStatus| {
             names
                 .iter()
                 .all(|it| status.namespace(it).is_some_and(|it| it.set.as_ref() == Some(&set)))
         };
-        if is_formed(&voter.status().await?) {
+        if is_formed(&after) {
             report.changed |= !is_formed(&before);
             report.say(format!("the databases {set} fail over together while they share a home"));
         } else {
@@ -186,6 +196,32 @@ pub async fn apply(
         });
     }
     Ok(())
+}
+
+fn same_voters(one: &NamespaceStatus, other: &NamespaceStatus) -> bool {
+    one.voters.iter().map(|it| it.id).eq(other.voters.iter().map(|it| it.id))
+}
+
+/// Renews the voters of the databases that fail over together with those named, and keeps their
+/// options. A voter that only a part of a set has refuses every takeover of it.
+fn partner_changes(status: &FailoverStatus, names: &[String]) -> Vec<Change> {
+    let is_named = |it: &NamespaceStatus| names.contains(&it.namespace);
+    let differs = |it: &NamespaceStatus| {
+        let mut named = status.automatic().filter(|named| is_named(named) && named.set.is_some());
+        named.any(|named| named.set == it.set && named.home == it.home && !same_voters(named, it))
+    };
+    let change = |it: &NamespaceStatus| Change {
+        namespace: it.namespace.clone(),
+        automatic: true,
+        waits: it.wait_regions == 1,
+        strict: None,
+        alone_after_ms: None,
+        set: it.set.clone(),
+        max_loss_ms: it.max_loss_ms,
+        forced: false,
+        dry_run: false,
+    };
+    status.automatic().filter(|it| differs(it)).map(change).collect()
 }
 
 /// Gives the homes in a newly deployed cluster these automatic policies.
@@ -266,4 +302,40 @@ fn unwritable(status: &NamespaceStatus) -> Option<String> {
 fn unprotected(status: &NamespaceStatus) -> Option<String> {
     let obstacle = status.obstacle.clone().filter(|_| status.automatic && status.adopted);
     obstacle.or_else(|| unwritable(status))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::{Value, json};
+
+    fn record(name: &str, home: &str, set: Option<&str>, voters: u8) -> Value {
+        let voter = |id: u8| {
+            json!({
+                "id": id, "name": "", "witness": false, "reachable": true, "voting": true,
+            })
+        };
+        let voters = Vec::from_iter((1..=voters).map(voter));
+        json!({
+            "namespace": name, "home": home, "set": set, "automatic": true, "version": 1,
+            "max_loss_ms": 30_000, "wait_regions": 1, "adopted": true, "leased": true,
+            "alone": false, "settled": true, "voters": voters, "standbys": [],
+        })
+    }
+
+    #[test]
+    fn new_voters_reach_only_the_databases_that_fail_over_together() {
+        let namespaces = [
+            record("1", "east", Some("1-4"), 4),
+            record("2", "east", Some("1-4"), 3),
+            record("3", "west", Some("1-4"), 3),
+            record("4", "east", Some("1-4"), 4),
+            record("carts", "east", None, 3),
+            record("jobs", "east", None, 4),
+        ];
+        let status = serde_json::from_value(json!({ "namespaces": namespaces })).unwrap();
+        let changes = partner_changes(&status, &["1".to_owned(), "jobs".to_owned()]);
+        let kept = changes.iter().map(|it| (it.namespace.as_str(), it.waits, it.max_loss_ms));
+        assert_eq!(Vec::from_iter(kept), [("2", true, 30_000)]);
+    }
 }
