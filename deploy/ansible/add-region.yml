@@ -1,6 +1,7 @@
 ---
 # Add the datacenter, its round-trip times, its cluster and its hosts to the topology file first.
-# This starts the cluster, links it, and creates the other clusters' synced namespaces in it.
+# This starts the cluster, links it, creates the other clusters' synced namespaces in it, and makes
+# it a voter of each automatic home.
 #
 #   ansible-playbook -i site/inventory.json add-region.yml
 

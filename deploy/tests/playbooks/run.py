@@ -505,6 +505,14 @@ class Scenario:
         wait_for(f"{home} is the home of {namespace}", lambda: accepts(home))
         assert list(filter(accepts, ("paris", "virginia"))) == [home]
 
+    def policies(self, cluster: str, voters: set[str]) -> dict[str, list]:
+        """The home and options of each automatic namespace, which must have these voters."""
+        status = json.loads(self.flotilla("status", "--json", "--wait", "--timeout=90s"))
+        records = [it for it in status["failover"][cluster]["namespaces"] if it["automatic"]]
+        assert all({voter["name"] for voter in it["voters"]} == voters for it in records), records
+        keys = ("home", "max_loss_ms", "wait_regions", "strict", "alone_after_ms", "set")
+        return {it["namespace"]: [it.get(key) for key in keys] for it in records}
+
     def namespaces(self) -> None:
         """From nothing to two declared namespaces with different homes, on one host per region."""
         parts = (REPOSITORY / f"deploy/examples/{it}.toml" for it in ("witness-site", "namespaces"))
@@ -518,7 +526,7 @@ class Scenario:
         assert "automatic failover of orders: writes wait" in self.flotilla("status")
 
     def namespace_edits(self) -> None:
-        """A new entry restarts nothing, a moved home stays, and a new region gets every copy."""
+        """A new entry restarts nothing, a moved home stays, and a new region gets copies and votes."""
         before = self.processes()
         self.flotilla("switchover", "--to=paris", "--namespace=queues")
         self.edit(lambda text: text + '[[namespace]]\nname = "carts"\npartitions = 1\n')
@@ -529,9 +537,18 @@ class Scenario:
         assert self.processes() == before
         self.await_home("queues", "paris")
 
+        # A set with two homes and a manual member, which a command for its range would not keep.
+        self.flotilla("namespace", "home", "0-3", "paris", "--auto", "--wait-regions=1", "--strict")
+        self.flotilla("namespace", "home", "2", "virginia", "--auto", "--alone-after=5s")
+        self.flotilla("namespace", "home", "3", "paris", "--manual")
+        policies = self.policies("paris", voters={"paris", "virginia", "london"})
+        assert policies.keys() == {"default", "1", "2", "orders"}, policies
         self.boot_hosts(TOKYO)
         self.edit(lambda text: text + TOKYO + '[[rtt]]\nbetween = "tokyo, london"\nrtt = "220ms"\n')
         self.play_twice("add-region.yml", flotilla_allow_downtime="paris,virginia,london")
+        for cluster in ("paris", "virginia", "tokyo"):
+            after = self.policies(cluster, voters={"paris", "virginia", "london", "tokyo"})
+            assert after == policies, (after, policies)
         assert self.flotilla("namespace", "list").count("50.0 GiB") == 3
         client = self.client("tokyo-1")
         assert (client.call("SELECT", "queues"), client.call("GET", "by")) == ("OK", "paris")

@@ -15,8 +15,8 @@ flotilla_host_binary: "{{ flotilla_binary }}"
 # Seconds that each wait for readiness, health, links or rebalancing may take.
 flotilla_timeout: 600
 # false skips the waits for links, for a healthy status, and for /ready around a backup, a restore
-# or a move of the home. It also skips turning on the automatic home. Use it while a host is down or
-# a link is paused.
+# or a move of the home. It also skips turning on the automatic home, and making a new region a
+# voter. Use it while a host is down or a link is paused.
 flotilla_wait_healthy: true
 # Clusters, separated by commas, whose processes restart without ok-to-stop, or a witness that
 # restarts without a healthy status. A cluster with a sole replica needs it.

@@ -1,4 +1,4 @@
-"""Ansible filters: give the databases the automatic home that the topology file selects.
+"""Ansible filters: the automatic home that the topology file selects, and a new region's votes.
 
 All take the output of `flotilla status --json`. The voters keep the record of a namespace after
 `--manual`, so a database without one has never had a policy. Only such a database gets one.
@@ -24,11 +24,17 @@ def knows_policies(status: Any) -> bool:
     )
 
 
-def policies_of(status: Any) -> dict[str, bool]:
-    """For each namespace that has ever had a policy, whether its latest one meets an RPO of 0."""
+def records_of(status: Any) -> dict[str, Any]:
+    """The latest policy of each namespace that has ever had one."""
     records = [it for view in status["failover"].values() if view for it in view["namespaces"]]
     records.sort(key=lambda it: it["version"])
-    return {it["namespace"]: it["automatic"] and it["wait_regions"] > 0 for it in records}
+    return {it["namespace"]: it for it in records}
+
+
+def policies_of(status: Any) -> dict[str, bool]:
+    """For each namespace that has ever had a policy, whether its latest one meets an RPO of 0."""
+    records = records_of(status)
+    return {name: it["automatic"] and it["wait_regions"] > 0 for name, it in records.items()}
 
 
 def homes_of(status: Any) -> dict[str, str]:
@@ -41,6 +47,30 @@ def homes_of(status: Any) -> dict[str, str]:
         if namespace["id"] == it["namespace"]
     )
     return {namespace: home for _, _, namespace, home in assignments}
+
+
+def lacking_voters(status: Any) -> dict[str, str]:
+    """The home of each automatic namespace of which some cluster is not a voter."""
+    clusters, homes = {it["cluster"] for it in maps_of(status)}, homes_of(status)
+    return {
+        name: homes[name]
+        for name, it in records_of(status).items()
+        # A witness may remember a namespace that this deployment does not have.
+        if it["automatic"] and name in homes and clusters - {voter["id"] for voter in it["voters"]}
+    }
+
+
+def is_protected(status: Any) -> bool:
+    """Whether every cluster is a voter, and each automatic home says that it could fail over."""
+    if not knows_policies(status) or lacking_voters(status):
+        return False
+    homes = homes_of(status)
+    return all(
+        it["adopted"] and it["leased"] and not it["obstacle"]
+        for cluster, view in status["failover"].items()
+        for it in (view["namespaces"] if view else [])
+        if it["automatic"] and homes.get(it["namespace"]) == cluster
+    )
 
 
 def home_plan(status: Any, first_home: str) -> dict[str, Any]:
@@ -73,4 +103,9 @@ def home_plan(status: Any, first_home: str) -> dict[str, Any]:
 
 class FilterModule:
     def filters(self) -> dict[str, Any]:
-        return {"flotilla_knows_policies": knows_policies, "flotilla_home_plan": home_plan}
+        return {
+            "flotilla_knows_policies": knows_policies,
+            "flotilla_lacking_voters": lacking_voters,
+            "flotilla_is_protected": is_protected,
+            "flotilla_home_plan": home_plan,
+        }

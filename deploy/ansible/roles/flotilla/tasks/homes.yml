@@ -15,15 +15,8 @@
     - name: Wait for the links
       ansible.builtin.import_tasks: links.yml
 
-    - name: Read the homes and their policies
-      flotilla_command:
-        argv: [status, --json]
-        exit_codes: [0, 1, 3]
-      register: flotilla_status
-      until: flotilla_status.json | flotilla_knows_policies
-      retries: "{{ flotilla_timeout | int // 2 }}"
-      delay: 2
-      run_once: true
+    - name: Find the databases without a policy
+      ansible.builtin.import_tasks: policies.yml
 
     - name: Set the policy of the databases that have never had one
       flotilla_command:

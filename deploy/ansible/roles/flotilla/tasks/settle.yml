@@ -11,6 +11,11 @@
   ansible.builtin.include_tasks: followers.yml
   when: (flotilla_archivers or flotilla_exporters or flotilla_plan.followers) | length > 0
 
+# Before the status too, which reports a cluster that is not a voter.
+- name: Let a new region vote on the automatic homes
+  ansible.builtin.include_tasks: voters.yml
+  when: flotilla_adding_region and flotilla_wait_healthy | bool and not ansible_check_mode
+
 - name: Wait until all clusters are healthy
   flotilla_command:
     argv: [status, --wait, "--timeout={{ flotilla_timeout }}s"]
