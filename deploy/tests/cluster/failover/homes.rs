@@ -2,7 +2,9 @@
 //!
 //! `FLOTILLA_SWITCHOVERS` sets the number of switchovers under load (20).
 
-use crate::harness::{Demo, Load, Redis, Rounds, alone, eventually, light, output_text, show};
+use crate::harness::{
+    Connection, Demo, Load, Redis, Rounds, alone, eventually, light, output_text, show,
+};
 use flotilla_chaos::resp::Value;
 use serde_json::Value as Json;
 use std::collections::BTreeSet;
@@ -57,8 +59,6 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     east.call(&["XGROUP", "CREATE", "s", "g", "0", "MKSTREAM"]);
     let ids = [1, 2].map(|_| east.call(&["XADD", "s", "*", "f", "v"]));
     east.call(&["XREADGROUP", "GROUP", "g", "alice", "COUNT", "1", "STREAMS", "s", ">"]);
-    let mut waiting = demo.redis("east", 0);
-    let blocked = std::thread::spawn(move || waiting.try_call(&["BLPOP", "q", "0"]));
 
     demo.does(&["link", "pause", "west", "--cluster", "east"]);
     eventually("a paused link is the reason for a refusal", || {
@@ -70,6 +70,9 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     demo.does(&["link", "resume", "west", "--cluster", "east"]);
     assert_eq!(demo.moves_home(&["switchover", "--to", "west", "--dry-run"])["changed"], true);
     east.call(&["SET", "k", "last"]);
+    // Read only after the move, so that the steps before it do not count against its timeout.
+    let mut blocked = Connection::new(&demo.address("east", 0, "resp"));
+    blocked.send_line("BLPOP q 0");
     let moved = demo.moves_home(&["switchover", "--to", "west"]);
     assert_eq!(
         (&moved["changed"], &moved["namespaces"][0]["from"]),
@@ -81,7 +84,7 @@ fn only_the_home_accepts_writes_and_a_switchover_moves_it() {
     assert_eq!(west.call(&["GETSET", "k", "next"]), "last");
     east.await_close();
     assert_read_only(east.try_call(&["SET", "k", "w"]), "west");
-    assert_read_only(blocked.join().unwrap(), "west");
+    assert_read_only(Err::<(), _>(blocked.frame()), "west");
     assert!(
         west.call(&["XPENDING", "s", "g", "-", "+", "9"]).starts_with(&format!("{} alice", ids[0]))
     );
