@@ -34,7 +34,7 @@ def deliver_and_record(transport, message, queue):
         deliver(transport, message, queue)
     except RedisError:
         if job := message["headers"].get("id"):
-            record("dropped", job)
+            record("dropped", f"{REGION} {job}")
         raise
 
 

@@ -20,6 +20,8 @@ pub enum MessageKind {
     Shard = 2,
     /// A keyspace notification: delivered like [`MessageKind::Plain`], but never shipped.
     Notification = 3,
+    /// The recorded reply to a forwarded write, which no subscriber gets. Needs format level 5.
+    Reply = 4,
 }
 
 /// A published message.
@@ -65,11 +67,12 @@ impl Message {
 
     /// Reads what [`Message::encode`] wrote.
     pub fn decode(input: &mut Decoder<'_>) -> Result<Message, DecodeError> {
-        let unknown = input.error("a kind of message (1 plain, 2 shard, 3 notification)");
+        let unknown = input.error("a kind of message (1 plain, 2 shard, 3 notification, 4 reply)");
         let kind = match input.u8()? {
             1 => MessageKind::Plain,
             2 => MessageKind::Shard,
             3 => MessageKind::Notification,
+            4 => MessageKind::Reply,
             _ => return Err(unknown),
         };
         let ships = input.bool()?;

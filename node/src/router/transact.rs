@@ -14,6 +14,7 @@ use crate::server::{ClientPort, Deadline, FOREIGN_GROUP, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
+use flotilla_group::messages::recorded::{RecordedAsk, Recording};
 use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
 use flotilla_group::replica::provisional::Release;
@@ -34,9 +35,19 @@ pub(super) enum Replying {
     Final,
     /// Also those that still wait for their [`Release`].
     Provisional,
-    /// As `Provisional`, for a blocking command. It waits for neither a leader nor a large write,
-    /// because its client may disconnect meanwhile.
-    ProvisionalPop,
+    /// As `Provisional`, and the leader records the reply. A single command does not wait for a
+    /// large write, because that takes claims.
+    Recorded(Recording),
+}
+
+impl Replying {
+    fn recording(self) -> Option<Recording> {
+        if let Replying::Recorded(recording) = self { Some(recording) } else { None }
+    }
+
+    fn is_for_command(self) -> bool {
+        self.recording().is_some_and(|recording| recording.is_command)
+    }
 }
 
 impl Router {
@@ -100,7 +111,10 @@ impl Router {
             self.admit_key(&condition.key)?;
         }
         let at = place_transaction(&map, session, &transaction)?;
-        self.count_mixed_transaction(&map, session.namespace, &transaction);
+        match &transaction.then[..] {
+            [only] if replying.is_for_command() => self.count_mixed(&map, session, only),
+            _ => self.count_mixed_transaction(&map, session.namespace, &transaction),
+        }
         // Without a key, a cluster client cannot have chosen the node: forward instead of MOVED.
         let door =
             if transaction.keys().next().is_some() { session.door } else { ClientPort::Plain };
@@ -163,20 +177,24 @@ impl Router {
         reply_deadline: Option<Deadline>,
     ) -> (Reply, Option<Release>) {
         // Only a namespace with a home can wait for a peer.
-        let provisional = replying != Replying::Final && map.home_of(session.namespace).is_some();
-        let kind = match provisional && map.level >= FormatLevel::FOUR {
-            true => kinds::ASK_PROVISIONALLY,
-            false => kinds::ASK,
+        let replying = match replying {
+            Replying::Provisional if map.home_of(session.namespace).is_none() => Replying::Final,
+            other => other,
         };
+        // A blocking command waits for no leader, because its client may disconnect meanwhile.
+        let is_pop = replying.is_for_command()
+            && matches!(ask, Ask::Transact(only) if only.commands().any(Command::may_block));
         let mut deadline = Instant::now() + RETRY_DEADLINE;
         let mut postponed_since = None;
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut hint: Option<String> = None;
-        let (mut redirected, is_pop) = (false, replying == Replying::ProvisionalPop);
+        let mut redirected = false;
         loop {
             let (outcome, release) = match self.routes.leader(map, group, hint.take().as_deref()) {
                 Target::Unknown => (Outcome::NotApplied { leader: None }, None),
-                Target::Local(leader) if provisional => leader.ask_provisionally(ask.clone()).await,
+                Target::Local(leader) if replying != Replying::Final => {
+                    leader.ask_recorded(ask.clone(), replying.recording()).await
+                }
                 Target::Local(leader) => (leader.ask(ask.clone()).await, None),
                 Target::Node(node) if self.routes.redirects(map, session, group) => {
                     match moved_to(map, &node, &self.routes.datacenter) {
@@ -184,7 +202,7 @@ impl Router {
                         None => (Outcome::NotApplied { leader: None }, None),
                     }
                 }
-                Target::Node(node) => self.forward_ask(kind, group, &node, ask.clone()).await,
+                Target::Node(node) => self.forward_ask(replying, group, &node, ask.clone()).await,
             };
             match outcome {
                 Outcome::Done(reply) => return (reply, release),
@@ -193,7 +211,9 @@ impl Router {
                 Outcome::Unknown => return (unknown(), None),
                 Outcome::NotApplied { leader: None } if is_pop => return (try_again(), None),
                 _ if outcome.is_postponed() => {
-                    if is_pop || !may_wait_on(&mut postponed_since, Instant::now()) {
+                    if replying.is_for_command()
+                        || !may_wait_on(&mut postponed_since, Instant::now())
+                    {
                         return (key_locked(), None);
                     }
                     deadline = Instant::now() + RETRY_DEADLINE;
@@ -225,7 +245,7 @@ impl Router {
 
     async fn forward_ask(
         &self,
-        kind: u16,
+        replying: Replying,
         group: GroupId,
         node: &str,
         ask: Ask,
@@ -239,7 +259,16 @@ impl Router {
             Ask::Transact(_) => long_work_allowance(&self.routes),
             _ => script_allowance(&self.routes, &[]),
         };
-        let payload = AskRequest { group, ask }.encode();
+        let request = AskRequest { group, ask };
+        let (kind, payload) = match replying {
+            Replying::Recorded(recording) => {
+                (kinds::ASK_RECORDED, RecordedAsk { recording, request }.encode())
+            }
+            Replying::Provisional if self.routes.level() >= FormatLevel::FOUR => {
+                (kinds::ASK_PROVISIONALLY, request.encode())
+            }
+            _ => (kinds::ASK, request.encode()),
+        };
         metrics::counter!("flotilla_forwarded_total").increment(1);
         let deadline = forward_deadline(payload.len()) + allowance;
         let answer = call_leader(&self.routes, (&client, group), (kind, payload), deadline).await;

@@ -5,6 +5,7 @@ use super::{NodeService, Pending, bad_payload, retry, unreadable};
 use crate::router::split_gates::open_mark;
 use bytes::Bytes;
 use flotilla_group::messages::marks::{Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest};
+use flotilla_group::messages::recorded::ReplyQuery;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::RpcRefused;
@@ -37,6 +38,14 @@ impl NodeService {
         let group = self.group(request.group)?;
         Ok(Box::pin(async move {
             Ok(group.has_earlier_writes(request.home).await.map_err(|e| unreadable(&e))?.encode())
+        }))
+    }
+
+    pub(super) fn recorded_reply(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let query = ReplyQuery::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(query.group)?;
+        Ok(Box::pin(async move {
+            Ok(group.recorded_reply(query).await.map_err(|e| unreadable(&e))?.encode())
         }))
     }
 

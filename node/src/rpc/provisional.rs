@@ -5,6 +5,7 @@ use super::{NodeService, Pending, bad_payload, replies};
 use crate::router::FORWARD_DEADLINE;
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, encode_outcomes};
+use flotilla_group::messages::recorded::{RecordedAsk, Recording};
 use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::AskRequest;
 use flotilla_group::replica::provisional::Release;
@@ -57,8 +58,21 @@ async fn once_released(release: Release, outcome: Outcome) -> Outcome {
 impl NodeService {
     /// Queues a transaction that writes at once, in the order of arrival.
     pub(super) fn ask_provisionally(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
-        let AskRequest { group, ask } = AskRequest::decode(payload).map_err(|e| bad_payload(&e))?;
-        let queued = self.group(group)?.submit_provisionally(ask);
+        self.queue_ask(AskRequest::decode(payload).map_err(|e| bad_payload(&e))?, None)
+    }
+
+    /// The same for a transaction whose reply is recorded.
+    pub(super) fn ask_recorded(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let ask = RecordedAsk::decode(payload).map_err(|e| bad_payload(&e))?;
+        self.queue_ask(ask.request, Some(ask.recording))
+    }
+
+    fn queue_ask(
+        &self,
+        request: AskRequest,
+        recording: Option<Recording>,
+    ) -> Result<Pending, RpcRefused> {
+        let queued = self.group(request.group)?.submit_recorded(request.ask, recording);
         let (routes, tickets) = (self.routes.clone(), self.tickets.clone());
         Ok(Box::pin(async move {
             let (outcome, release) = match queued {

@@ -55,6 +55,10 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::ASK_PROVISIONALLY => {
             (Only(&[Node]), Spawned(|node, it| node.ask_provisionally(it.payload)))
         }
+        kinds::ASK_RECORDED => (Only(&[Node]), Spawned(|node, it| node.ask_recorded(it.payload))),
+        kinds::RECORDED_REPLY => {
+            (Only(&[Node]), Spawned(|node, it| node.recorded_reply(it.payload)))
+        }
         kinds::RELEASE => (Only(&[Node]), Spawned(|node, it| node.release(it.payload))),
         kinds::WAIT | kinds::WAIT_ANYWHERE => {
             (Only(&[Node]), Spawned(|node, it| node.wait(it.kind, it.payload)))
@@ -167,8 +171,9 @@ mod tests {
         let allowed = |role, home| {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
-        let node =
-            (1..=8).chain(20..=29).chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162]);
+        let node = (1..=8)
+            .chain(20..=29)
+            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));

@@ -70,7 +70,7 @@ pub(super) fn needs_home(command: &Command) -> bool {
 }
 
 /// Whether a command is a message, which is published in the client's own cluster.
-pub(super) fn is_message(command: &Command) -> bool {
+pub(crate) fn is_message(command: &Command) -> bool {
     command.spec.family == Family::PubSub
 }
 

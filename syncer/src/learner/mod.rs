@@ -21,6 +21,7 @@ use crate::learner::learned::{Learned, Position};
 use bytes::Bytes;
 use flotilla_base::codec::Encoder;
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_group::messages::recorded::ReplyAddress;
 use flotilla_group::messages::sync::{AckedPosition, RemoteEffect, Vector};
 use flotilla_group::sync::cursor::{self, Cursors};
 use flotilla_group::sync::home::HomeRow;
@@ -170,15 +171,13 @@ impl ChangeCapture {
                 && own
                 && message.ships
             {
+                // A recorded reply goes with its write. Other messages have one fixed slot, so that
+                // one receiving group gets all of this group's, in order.
+                let slot = ReplyAddress::of(message).map_or(self.slots.first, |it| it.slot);
                 let (published, message) = (entry.header.last.hlc, message.clone());
                 let body = ShippedMessage { published, message }.encode();
                 to.bytes += body.len() + 64;
-                // One fixed slot, so that one receiving group gets all of this group's, in order.
-                to.effects.push(RemoteEffect {
-                    index: id.index,
-                    slot: Some(self.slots.first),
-                    body,
-                });
+                to.effects.push(RemoteEffect { index: id.index, slot: Some(slot), body });
             }
             // A rewind to a copy from before a split deletes the cursors of its children.
             if let RowOp::Delete { key } = op

@@ -115,6 +115,11 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
         "",
         "Writes that this node accepted from the forwarding ports of other clusters.",
     ),
+    counter(
+        "flotilla_forwarding_resolved_total",
+        "`outcome`: `applied`, `absent`",
+        "Unanswered forwarded writes whose outcome was found out.",
+    ),
     counter("flotilla_unknown_outcomes_total", "", "Writes answered with `-UNKNOWN`."),
     counter("flotilla_leased_reads_total", "", "Reads served under a follower read lease."),
     counter(

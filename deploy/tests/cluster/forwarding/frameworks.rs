@@ -113,18 +113,13 @@ impl Application {
         served
     }
 
-    /// Waits until each of `jobs` has run, or is matched by one of the `unanswered` pops, which
-    /// start with their worker's region. Returns the jobs that have not run.
-    fn runs(&self, jobs: &BTreeSet<String>, unanswered: &BTreeSet<String>) -> BTreeSet<String> {
+    /// Waits until `jobs` have run, except for as many as east's worker has `unanswered` pops.
+    /// Returns the jobs that have not run.
+    fn runs(&self, jobs: &BTreeSet<String>, unanswered: usize) -> BTreeSet<String> {
         eventually(&format!("{:?} runs its acknowledged jobs", self.framework), || {
             let missing = jobs - &self.recorded("ran");
-            // Only a region's own worker pops from that region's queue.
-            let is_matched = |region: &str| {
-                let lost = missing.iter().filter(|job| job.split(':').nth(1) == Some(region));
-                lost.count() <= unanswered.iter().filter(|pop| pop.starts_with(region)).count()
-            };
-            if missing.len() > unanswered.len() || !REGIONS.into_iter().all(is_matched) {
-                return Err(format!("{missing:?}, unanswered: {unanswered:?}{}", self.output()));
+            if missing.len() > unanswered || missing.iter().any(|job| job.contains(":west:")) {
+                return Err(format!("{missing:?}, unanswered: {unanswered}{}", self.output()));
             }
             Ok(missing)
         })
@@ -152,7 +147,7 @@ fn survive_switchover(demo: &Demo, applications: &[Application]) {
     let mut home = demo.redis("east", 0);
     for application in applications {
         let jobs = application.kept_everything(&mut home);
-        application.runs(&jobs, &BTreeSet::new());
+        application.runs(&jobs, 0);
         if application.framework == Framework::Celery {
             assert!(application.recorded("exited").is_empty(), "{}", application.output());
             for job in jobs {
@@ -162,8 +157,8 @@ fn survive_switchover(demo: &Demo, applications: &[Application]) {
     }
 }
 
-/// A killed home loses a job only if a worker recorded that it dropped that job, or that a `BRPOP`
-/// had no usable reply. The home's clients resume when it returns.
+/// West's workers notice nothing of a killed home. A worker in the home loses its own server, and
+/// with it at most the job that it was fetching with `BRPOP`. It resumes when the home returns.
 fn survive_killed_home(demo: &Demo, applications: &[Application]) {
     demo.automate(&["--wait-regions", "1"]);
     demo.is_protected("east");
@@ -185,16 +180,22 @@ fn survive_killed_home(demo: &Demo, applications: &[Application]) {
     for (application, mut early) in applications.iter().zip(early) {
         let framework = application.framework;
         let later = &application.kept_everything(&mut home) - &early;
-        application.runs(&later, &BTreeSet::new());
+        application.runs(&later, 0);
         if framework == Framework::Celery {
             // Celery delivers these again after its visibility timeout of an hour.
             let unacked = home.call(&["HVALS", "unacked"]);
             early.retain(|job| !unacked.contains(job.as_str()));
             println!("Celery workers that were restarted: {:?}", application.recorded("exited"));
         }
+        for event in ["dropped", "unanswered", "exited"] {
+            let recorded = application.recorded(event);
+            let is_of_east = recorded.iter().all(|entry| entry.starts_with("east"));
+            assert!(is_of_east, "{event}: {recorded:?}{}", application.output());
+        }
         let dropped = application.recorded("dropped");
+        early.retain(|job| !dropped.contains(&format!("east {job}")));
         let unanswered = application.recorded("unanswered");
-        let lost = application.runs(&(&early - &dropped), &unanswered);
+        let lost = application.runs(&early, unanswered.len().min(1));
         println!("{framework:?}: dropped {dropped:?}, lost {lost:?} in the pops {unanswered:?}");
     }
 }

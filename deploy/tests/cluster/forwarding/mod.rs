@@ -6,6 +6,7 @@ mod faults;
 mod frameworks;
 mod moves;
 mod security;
+mod takeover;
 
 use crate::harness::{Connection, Demo, Redis, Reply, ensure, eventually, metric, noise};
 

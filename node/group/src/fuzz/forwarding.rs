@@ -4,11 +4,14 @@ use crate::fuzz::sample::{GROUP, ORIGIN, statement};
 use crate::fuzz::{sample_commands, sample_mark};
 use crate::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use crate::messages::marks::EarlierWritesRequest;
+use crate::messages::recorded::{RecordedAsk, Recording, ReplyAddress, ReplyLookup, ReplyQuery};
 use crate::messages::relay::{RelayRequest, Relayed};
+use crate::messages::sync::Answer;
 use crate::messages::token::Token;
-use crate::messages::transaction::{Transaction, Watch, WatchStart};
+use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
 use flotilla_base::fuzz::Target;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::slot::Slot;
 
 pub(super) fn targets() -> Vec<Target> {
     let relays = vec![RelayRequest { peer: ORIGIN.cluster, body: "body".into() }];
@@ -18,7 +21,7 @@ pub(super) fn targets() -> Vec<Target> {
         Relayed::Refused("no".into()),
         Relayed::Unknown("no".into()),
     ];
-    vec![
+    let mut all = vec![
         Target::new("relay request", relays, RelayRequest::decode, RelayRequest::encode),
         Target::new("relay answer", relayed, Relayed::decode, Relayed::encode),
         Target::new("forward request", requests(), ForwardRequest::decode, ForwardRequest::encode),
@@ -28,6 +31,33 @@ pub(super) fn targets() -> Vec<Target> {
             vec![EarlierWritesRequest { group: GROUP, home: statement().home }],
             |b| EarlierWritesRequest::decode(b),
             EarlierWritesRequest::encode,
+        ),
+    ];
+    all.extend(recorded_replies());
+    all
+}
+
+fn recorded_replies() -> [Target; 4] {
+    let address = ReplyAddress { cluster: ORIGIN.cluster, slot: Slot(5), id: 7 };
+    let home = statement().home;
+    let request = AskRequest { group: GROUP, ask: Ask::Transact(Transaction::default()) };
+    let ask = RecordedAsk { recording: Recording { address, home, is_command: false }, request };
+    let query = ReplyQuery { group: GROUP, id: 7, age_ms: 9, successor: Some(home) };
+    let lookups = [ReplyLookup::Applied("ok".into()), ReplyLookup::Absent, ReplyLookup::Undecided];
+    [
+        Target::new(
+            "reply address",
+            vec![address],
+            |b| ReplyAddress::decode(b),
+            ReplyAddress::encode,
+        ),
+        Target::new("recorded ask", vec![ask], RecordedAsk::decode, RecordedAsk::encode),
+        Target::new("reply query", vec![query], |b| ReplyQuery::decode(b), ReplyQuery::encode),
+        Target::new(
+            "reply lookup",
+            lookups.map(Answer::Done).into(),
+            |b| Answer::decode(b),
+            Answer::encode,
         ),
     ]
 }
@@ -43,11 +73,18 @@ fn requests() -> Vec<ForwardRequest> {
         is_resp3: false,
         deleter: None,
         steps: vec![Step::Command(set)],
+        reply_id: Some(7),
     };
     let steps = vec![Step::Watch(vec!["key".into()]), Step::Transaction(Box::new(transaction))];
     vec![
         plain.clone(),
-        ForwardRequest { is_resp3: true, deleter: Some("app".into()), steps, ..plain },
+        ForwardRequest {
+            is_resp3: true,
+            deleter: Some("app".into()),
+            steps,
+            reply_id: None,
+            ..plain
+        },
     ]
 }
 
@@ -62,6 +99,7 @@ fn answers() -> Target {
         },
         ForwardAnswer::Executed { outcomes: vec![resend], token: None },
         ForwardAnswer::NeedsBodies,
+        ForwardAnswer::Unrecordable,
     ];
     let corpus = samples.iter().map(ForwardAnswer::encode).collect();
     Target::of_bytes("forward answer", corpus, |bytes| {

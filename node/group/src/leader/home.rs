@@ -125,6 +125,11 @@ impl WriteGate {
         self.closed || self.lease != LeaseState::Held
     }
 
+    /// The assignment that the group has adopted.
+    pub(super) fn home(&self) -> Option<Home> {
+        self.home
+    }
+
     fn refuses(&self) -> bool {
         self.refusal.is_some() || matches!(self.lease, LeaseState::Lost | LeaseState::Unconfirmed)
     }

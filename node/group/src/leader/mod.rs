@@ -25,6 +25,7 @@ pub(crate) mod old_values;
 mod overdue;
 pub(crate) mod pacing;
 mod policy;
+mod recorded;
 mod resends;
 mod rollback_detection;
 pub(crate) mod script;
@@ -42,12 +43,13 @@ use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
 use crate::messages::claim::Claim;
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
+use crate::messages::recorded::{RECORDED_BYTES_MAX, ReplyAddress};
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
 use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, Proposer};
 use crate::sync::full::import::{self, StepResult};
-use crate::sync::full::import_request::{ImportResult, StateRequest};
+use crate::sync::full::import_request::{ImportResult, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, settle};
 use crate::sync::live_set::LiveSet;
@@ -72,7 +74,10 @@ use tokio::sync::oneshot;
 /// Commands are refused earlier ([`flotilla_eval::COMMAND_BYTES_MAX`]), and maintenance works in
 /// bounded steps.
 const PROPOSAL_BYTES_MAX: usize = PAYLOAD_BYTES_MAX - (64 << 10);
-const _: () = assert!(flotilla_eval::COMMAND_BYTES_MAX + ENTRY_BYTES_SOFT_MAX < PROPOSAL_BYTES_MAX);
+const _: () = assert!(
+    flotilla_eval::COMMAND_BYTES_MAX + RECORDED_BYTES_MAX + ENTRY_BYTES_SOFT_MAX
+        < PROPOSAL_BYTES_MAX
+);
 
 /// A request that has run scripts for this long starts no further one. The rest is not applied, and
 /// is sent again after the requests of other clients.
@@ -241,6 +246,8 @@ pub struct Leader {
     pub(crate) split: split::Splitting,
     pub(crate) large: large::LargeCommands,
     pub(crate) resends: resends::Resends,
+    /// Set while work is evaluated whose reply is recorded.
+    reply_address: Option<ReplyAddress>,
 }
 
 impl Leader {
@@ -266,6 +273,7 @@ impl Leader {
             split: Default::default(),
             large: Default::default(),
             resends: Default::default(),
+            reply_address: None,
         }
     }
 
@@ -534,9 +542,10 @@ impl Leader {
         if wrote {
             self.large.note_write(command);
             self.resends.note_write(command);
+            self.record_reply(&reply);
         }
         self.maintenance.moved |= wrote;
-        proposer.add(job, index, (tick || wrote).then_some(stamp), tick);
+        self.run.add(job, index, (tick || wrote).then_some(stamp), tick);
         if let Some(before) = before {
             self.after_commit(stored, clock, command, before)?;
         }
@@ -597,6 +606,9 @@ impl Leader {
         match end {
             StepResult::Answer(result) => self.job(clock, AnswerJob::new(result, answer), false),
             StepResult::Entry { origin, last, verdict } => {
+                if matches!(request.step, StateStep::Chunk { .. } | StateStep::Cover { .. }) {
+                    self.note_unrecorded_writes();
+                }
                 self.maintenance.moved = true;
                 self.run.set_origin(origin, last, last);
                 let result = Answer::Done(verdict);

@@ -236,10 +236,13 @@ impl Leader {
         draft: &Draft,
         reply: Reply,
     ) {
-        let proposer = &mut self.run;
         if draft.is_postponed {
-            return proposer.postpone(job, index);
+            return self.run.postpone(job, index);
         }
+        if draft.stamps.is_some() {
+            self.record_reply(&reply);
+        }
+        let proposer = &mut self.run;
         proposer.record(job, index, reply);
         let (first, last) = draft.stamps.unzip();
         proposer.add(job, index, first, draft.ticks);

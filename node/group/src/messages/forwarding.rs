@@ -85,8 +85,10 @@ pub struct ForwardRequest {
     pub is_resp3: bool,
     /// The description of the client, if a step deletes keys in bulk and archives should list it.
     pub deleter: Option<String>,
-    /// At most one batch of a connection.
+    /// At most one batch of a connection. A request without steps only asks for a token.
     pub steps: Vec<Step>,
+    /// If set, the only step is applied with a [recorded reply](super::recorded) or not at all.
+    pub reply_id: Option<u64>,
 }
 
 wire! { struct ForwardRequest {
@@ -95,6 +97,7 @@ wire! { struct ForwardRequest {
     is_resp3,
     deleter: option(clipped(TEXT_BYTES_MAX)),
     steps: list(COMMANDS_MAX, 2),
+    reply_id: option(u64),
 }}
 wire! { payload ForwardRequest, VERSION, shared }
 
@@ -136,17 +139,20 @@ pub enum ForwardAnswer {
     Executed {
         /// One for each step.
         outcomes: Vec<StepOutcome>,
-        /// Covers all that the home had acknowledged afterwards. `None` if no outcome is final, or
-        /// a group had no leader.
+        /// Covers all that the home had acknowledged afterwards. `None` if all steps must be resent,
+        /// or a group had no leader.
         token: Option<Token>,
     },
     /// Nothing was executed, because the home lacks a script whose body was left out.
     NeedsBodies,
+    /// Nothing was executed, because the reply cannot be recorded.
+    Unrecordable,
 }
 
-wire! { enum ForwardAnswer, "outcomes (0) or a request for bodies (1)" {
+wire! { enum ForwardAnswer, "outcomes (0), a request for bodies (1) or unrecordable (2)" {
     0 => Executed { outcomes: list(COMMANDS_MAX, 2), token: option(with(put_token, take_token)) },
     1 => NeedsBodies,
+    2 => Unrecordable,
 }}
 wire! { payload ForwardAnswer, VERSION, shared }
 

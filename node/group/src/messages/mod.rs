@@ -7,6 +7,7 @@ pub mod exec;
 pub mod feed;
 pub mod forwarding;
 pub mod marks;
+pub mod recorded;
 pub mod relay;
 pub mod script;
 pub mod sync;

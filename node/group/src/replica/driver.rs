@@ -496,15 +496,24 @@ impl Evaluator {
     }
 
     async fn evaluate(&mut self, queued: Queued) {
-        let Queued { mut work, provisional, claim, waits_anywhere, prefetch, .. } = queued;
+        let Queued { mut work, provisional, claim, recording, waits_anywhere, prefetch, .. } =
+            queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
+        if let Some(refusal) = recording.as_ref().and_then(|it| leader.refuse_recording(it))
+            && let Work::Exec { answer, .. } | Work::Ask { answer, .. } = work
+        {
+            return drop(answer.send(vec![crate::messages::exec::Outcome::Done(refusal)]));
+        }
         if leader.needs_permission() && claim.as_ref().is_none_or(|claim| claim.may_write()) {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = match work {
             Work::Wait { wait, answer } if waits_anywhere => {
                 leader.wait_anywhere(&self.rows, clock, wait, answer)
+            }
+            work if let Some(recording) = &recording => {
+                leader.evaluate_recorded(&self.rows, clock, work, recording.address)
             }
             work => leader.evaluate_with(&self.rows, clock, work, claim.as_deref()),
         };

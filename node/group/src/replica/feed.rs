@@ -9,7 +9,9 @@
 
 use crate::messages::backup::SplitGate;
 use crate::messages::feed::{FeedCursor, FeedPage, FeedRead};
+use crate::messages::recorded::ReplyLookup;
 use crate::replica::Group;
+use crate::replica::recorded::RecordedReplies;
 use crate::replica::ring::Ring;
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
@@ -37,6 +39,7 @@ const EXPIRED_KEYS_MAX: usize = 10_000;
 #[derive(Debug)]
 struct Rings {
     messages: Ring<Message>,
+    replies: RecordedReplies,
     /// `None` until an entry has been applied with recording on.
     keys: Option<Ring<Bytes>>,
     keys_wanted_until: Option<Instant>,
@@ -54,7 +57,8 @@ pub struct Feed {
 impl Feed {
     /// The feed of a replica that has applied up to `index`.
     pub(super) fn after(index: u64) -> Feed {
-        let rings = Rings { messages: Ring::after(index), keys: None, keys_wanted_until: None };
+        let (messages, replies) = (Ring::after(index), RecordedReplies::after(index));
+        let rings = Rings { messages, replies, keys: None, keys_wanted_until: None };
         Feed { rings: Mutex::new(rings), records_keys: false.into(), readers: OnceLock::new() }
     }
 
@@ -76,8 +80,10 @@ impl Feed {
             RowOp::Message(message) => Some(message.unshared()),
             _ => None,
         });
-        let messages: Vec<Message> = messages.collect();
+        let (replies, messages): (Vec<_>, Vec<_>) =
+            messages.partition(|message| message.kind == MessageKind::Reply);
         let (now, mut rings) = (Instant::now(), self.rings.lock());
+        rings.replies.add(index, replies, now);
         if !messages.is_empty() {
             let bytes = messages.iter().map(Message::bytes).sum();
             rings.messages.push(index, messages, bytes, now);
@@ -100,6 +106,11 @@ impl Feed {
     pub(super) fn restart_after(&self, index: u64) {
         let mut rings = self.rings.lock();
         (rings.messages, rings.keys) = (Ring::after(index), None);
+        rings.replies = RecordedReplies::after(index);
+    }
+
+    pub(super) fn recorded_reply(&self, id: u64, sent: Instant) -> ReplyLookup {
+        self.rings.lock().replies.find(id, sent)
     }
 
     pub(super) fn wake_readers(&self) {
@@ -111,6 +122,7 @@ impl Feed {
     fn trim(&self, now: Instant) {
         let mut rings = self.rings.lock();
         rings.messages.trim(now);
+        rings.replies.trim(now);
         if rings.keys_wanted_until.take_if(|until| *until < now).is_some() {
             self.records_keys.store(false, Ordering::Relaxed);
             rings.keys = None;
@@ -228,6 +240,12 @@ fn expired_strings(
 #[derive(Debug, Default)]
 pub(crate) struct Messaging(OnceLock<(Arc<Feed>, Arc<dyn Audience>)>);
 
+impl Messaging {
+    pub(super) fn feed(&self) -> Option<&Feed> {
+        self.0.get().map(|(feed, _)| &**feed)
+    }
+}
+
 impl Audience for Messaging {
     fn receivers(&self, kind: MessageKind, channel: &[u8]) -> usize {
         self.0.get().map_or(0, |(_, audience)| audience.receivers(kind, channel))
@@ -249,7 +267,7 @@ impl Group {
 
     /// Frees the parts of the feed that are too old to be needed.
     pub fn trim_feed(&self, now: Instant) {
-        if let Some((feed, _)) = self.messaging.0.get() {
+        if let Some(feed) = self.messaging.feed() {
             feed.trim(now);
         }
     }
@@ -257,7 +275,7 @@ impl Group {
     /// What has happened after `cursor`, if this replica leads. It takes no read barrier, so it
     /// does not wake a parked group: a deposed leader's page is short, but never wrong.
     pub fn read_feed(&self, cursor: FeedCursor, keys: bool, budget: &mut usize) -> FeedRead {
-        let Some((feed, _)) = self.messaging.0.get().filter(|_| self.leads()) else {
+        let Some(feed) = self.messaging.feed().filter(|_| self.leads()) else {
             return FeedRead::NotLeader(self.leader());
         };
         let applied = self.applied();

@@ -24,6 +24,8 @@ mod driver;
 
 pub mod transfer;
 
+mod recorded;
+
 mod ring;
 
 mod feed;

@@ -7,6 +7,7 @@ use super::queue::Queued;
 use super::{Group, QueueFull};
 use crate::leader::Work;
 use crate::messages::exec::Outcome;
+use crate::messages::recorded::Recording;
 use crate::messages::transaction::Ask;
 use flotilla_protocol::resp::Reply;
 use futures::future::BoxFuture;
@@ -22,11 +23,16 @@ pub struct QueuedAsk {
 }
 
 impl QueuedAsk {
-    fn new(ask: Ask) -> (Queued, QueuedAsk) {
+    fn new(ask: Ask, recording: Option<Recording>) -> (Queued, QueuedAsk) {
         let (answer, outcomes) = oneshot::channel();
         let (sender, provisional) = oneshot::channel();
-        let mut queued = Queued::from(Work::Ask { ask, answer });
-        queued.provisional = Some(sender);
+        let mut queued = Queued::from(match ask {
+            Ask::Transact(only) if recording.is_some_and(|it| it.is_command) => {
+                Work::Exec { commands: only.then, answer }
+            }
+            ask => Work::Ask { ask, answer },
+        });
+        (queued.provisional, queued.recording) = (Some(sender), recording.map(Box::new));
         (queued, QueuedAsk { provisional, outcomes })
     }
 
@@ -52,7 +58,16 @@ pub(super) fn send_ahead(to: Option<oneshot::Sender<Reply>>, outcomes: &mut [Out
 impl Group {
     /// As [`Group::ask`], without waiting for a peer cluster.
     pub async fn ask_provisionally(&self, ask: Ask) -> (Outcome, Option<Release>) {
-        let (queued, asked) = QueuedAsk::new(ask);
+        self.ask_recorded(ask, None).await
+    }
+
+    /// As [`Group::ask_provisionally`], for a transaction whose reply may have to be recorded.
+    pub async fn ask_recorded(
+        &self,
+        ask: Ask,
+        recording: Option<Recording>,
+    ) -> (Outcome, Option<Release>) {
+        let (queued, asked) = QueuedAsk::new(ask, recording);
         if self.work.send(queued).await.is_err() {
             return (Outcome::NotApplied { leader: None }, None);
         }
@@ -61,7 +76,16 @@ impl Group {
 
     /// As [`Group::submit`], for a request whose reply may be provisional.
     pub fn submit_provisionally(&self, ask: Ask) -> Result<QueuedAsk, QueueFull> {
-        let (queued, asked) = QueuedAsk::new(ask);
+        self.submit_recorded(ask, None)
+    }
+
+    /// As [`Group::submit_provisionally`], for a transaction whose reply may have to be recorded.
+    pub fn submit_recorded(
+        &self,
+        ask: Ask,
+        recording: Option<Recording>,
+    ) -> Result<QueuedAsk, QueueFull> {
+        let (queued, asked) = QueuedAsk::new(ask, recording);
         self.work.try_send(queued).map(|()| asked).map_err(|_| QueueFull)
     }
 }
@@ -72,7 +96,7 @@ mod tests {
     use futures::FutureExt;
 
     fn evaluated(outcome: Outcome) -> (QueuedAsk, oneshot::Sender<Vec<Outcome>>) {
-        let (queued, asked) = QueuedAsk::new(Ask::Transact(Default::default()));
+        let (queued, asked) = QueuedAsk::new(Ask::Transact(Default::default()), None);
         send_ahead(queued.provisional, &mut [outcome]);
         let Work::Ask { answer, .. } = queued.work else { unreachable!() };
         (asked, answer)

@@ -4,6 +4,7 @@
 use crate::leader::Work;
 use crate::leader::blocking::{Wait, WaitResult};
 use crate::messages::claim::Claim;
+use crate::messages::recorded::Recording;
 use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
 use flotilla_protocol::resp::Reply;
@@ -24,6 +25,8 @@ pub(crate) struct Queued {
     pub(super) provisional: Option<oneshot::Sender<Reply>>,
     /// Set if the work is the one command of a claim.
     pub(super) claim: Option<Box<Claim>>,
+    /// Set if its reply is to be recorded.
+    pub(super) recording: Option<Box<Recording>>,
     /// Set if the work is a poll that also waits outside an open home.
     pub(super) waits_anywhere: bool,
     /// The rows that other threads are loading for it, until this is dropped.
@@ -37,6 +40,7 @@ impl From<Work> for Queued {
             work,
             provisional: None,
             claim: None,
+            recording: None,
             waits_anywhere: false,
             prefetch: None,
             since: Instant::now(),

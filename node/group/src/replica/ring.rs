@@ -27,6 +27,8 @@ pub(super) struct Slot<T> {
 pub(super) struct Ring<T> {
     /// The ring has everything that entries after this index produced.
     complete_after: u64,
+    /// It also has everything that was produced after this time.
+    complete_since: Instant,
     slots: VecDeque<Slot<T>>,
     bytes: usize,
 }
@@ -34,7 +36,7 @@ pub(super) struct Ring<T> {
 impl<T> Ring<T> {
     /// A ring that is complete from the entry after `complete_after` on.
     pub(super) fn after(complete_after: u64) -> Ring<T> {
-        Ring { complete_after, slots: VecDeque::new(), bytes: 0 }
+        Ring { complete_after, complete_since: Instant::now(), slots: VecDeque::new(), bytes: 0 }
     }
 
     pub(super) fn push(&mut self, index: u64, items: Vec<T>, bytes: usize, now: Instant) {
@@ -58,10 +60,27 @@ impl<T> Ring<T> {
 
     fn pop(&mut self) {
         if let Some(slot) = self.slots.pop_front() {
-            self.complete_after = slot.index;
+            self.note_gap(slot.index, slot.added);
             self.bytes -= slot.bytes;
             ALL_BYTES.fetch_sub(slot.bytes, Ordering::Relaxed);
         }
+    }
+
+    /// Records that the ring lacks items of the entry at `index`, which was applied at `time`.
+    pub(super) fn note_gap(&mut self, index: u64, time: Instant) {
+        self.complete_after = self.complete_after.max(index);
+        self.complete_since = self.complete_since.max(time);
+    }
+
+    /// The items that were added from this time on, and are still there.
+    pub(super) fn added_since(&self, time: Instant) -> impl Iterator<Item = &T> {
+        let first = self.slots.partition_point(|slot| slot.added < time);
+        self.slots.range(first..).flat_map(|slot| &slot.items)
+    }
+
+    /// Whether [`Ring::added_since`] misses nothing.
+    pub(super) fn is_complete_since(&self, time: Instant) -> bool {
+        self.complete_since < time
     }
 
     /// The entries after `from`, up to and including `to`. `None` if some may be missing.

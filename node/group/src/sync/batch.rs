@@ -6,6 +6,7 @@
 //! harmless. Shipped messages join the same entry, so each is delivered at most once.
 
 use crate::context::{GroupContext, eval_context};
+use crate::messages::recorded::ReplyAddress;
 use crate::messages::sync::{self, AckedPosition, Answer, RemoteAnswer, RemoteBatch, Vector};
 use crate::proposer::Proposer;
 use crate::sync::cursor::{self, Cursor, SourceGroup};
@@ -19,7 +20,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{LoserKind, Losers, MissingBase, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Message, Parts, ShippedMessage, Synced, VersionVector, keys};
-use flotilla_topology::ids::{LogId, Origin};
+use flotilla_topology::ids::{ClusterId, LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -171,7 +172,7 @@ fn decode_after(
         bodies.clone().filter(|body| !ShippedMessage::is_one(body) && !Statement::is_one(body));
     let statement = last_statement(bodies.clone(), level)?;
     let effects = decode_effects(context, proposer, rows_only);
-    let messages = decode_messages(bodies, wall_ms);
+    let messages = decode_messages(bodies, context.origin.cluster, wall_ms);
     let mut contents = Contents { effects: effects?, messages: messages?, statement };
     // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
     if level < FormatLevel::TWO {
@@ -259,18 +260,23 @@ fn last_statement<'b>(
     Statement::decode(body).map(Some).map_err(|error| format!("{error}: upgrade this cluster"))
 }
 
-/// The messages among shipped effects that are recent enough to be delivered.
+/// The messages among shipped effects that are recent enough to be delivered, and the recorded
+/// replies for the cluster `own`.
 fn decode_messages<'b>(
     bodies: impl Iterator<Item = &'b Bytes>,
+    own: ClusterId,
     wall_ms: u64,
 ) -> Result<Vec<Message>, String> {
     let mut messages = Vec::new();
     for body in bodies.filter(|body| ShippedMessage::is_one(body)) {
         let ShippedMessage { published, message } = ShippedMessage::decode(body)
             .map_err(|error| format!("{error}: upgrade this cluster"))?;
-        match wall_ms.saturating_sub(published.ms()) <= MESSAGE_AGE_MAX_MS {
-            true => messages.push(Message { ships: false, ..message }),
-            false => metrics::counter!("flotilla_shipped_messages_dropped_total").increment(1),
+        match ReplyAddress::of(&message) {
+            Some(address) if address.cluster != own => {}
+            None if wall_ms.saturating_sub(published.ms()) > MESSAGE_AGE_MAX_MS => {
+                metrics::counter!("flotilla_shipped_messages_dropped_total").increment(1);
+            }
+            _ => messages.push(Message { ships: false, ..message }),
         }
     }
     Ok(messages)

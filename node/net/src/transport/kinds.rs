@@ -144,3 +144,7 @@ pub const RELAY: u16 = 160;
 pub const RELAYED: u16 = 161;
 /// Ask a leader whether its group has the writes of earlier homes. Needs format level 5.
 pub const EARLIER_WRITES: u16 = 162;
+/// As [`ASK_PROVISIONALLY`], and the leader records the reply. Needs format level 5.
+pub const ASK_RECORDED: u16 = 163;
+/// Ask a leader for the recorded reply to a forwarded write. Needs format level 5.
+pub const RECORDED_REPLY: u16 = 164;

@@ -78,6 +78,11 @@ impl Namespace {
         self.guards().any(|guard| guard.automatic)
     }
 
+    /// Whether the home has `--wait-regions`, or is about to.
+    pub(super) fn waits(&self) -> bool {
+        self.guards().any(|guard| guard.automatic && guard.waits)
+    }
+
     pub(super) fn voters(&self) -> impl Iterator<Item = ClusterId> {
         self.guards().filter(|guard| guard.automatic).flat_map(|guard| guard.voters.iter().copied())
     }

@@ -17,6 +17,7 @@ use flotilla_base::codec::WireValue;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest, POLL_MAX, Probe, ProbeRequest,
 };
+use flotilla_group::messages::recorded::{ReplyLookup, ReplyQuery};
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::{TOKEN_MARKS_MAX, Token, WriteMark};
 use flotilla_group::sync::home::notice::{Dependency, Notice, NoticeRequest};
@@ -210,6 +211,24 @@ impl RoutingTable {
             sleep(SHORT_POLL_PAUSE).await;
         }
         Ok(())
+    }
+
+    /// Asks a group whether it has a forwarded write.
+    pub(in crate::router) async fn recorded_reply(
+        &self,
+        query: ReplyQuery,
+    ) -> Result<ReplyLookup, Reply> {
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => leader.recorded_reply(query).await.ok(),
+                Target::Node(node) => {
+                    let node = (Role::Node, node.as_str());
+                    self.call(node, Class::Forward, kinds::RECORDED_REPLY, query.encode()).await
+                }
+                Target::Unknown => None,
+            }
+        };
+        self.ask_leader(query.group, ask).await
     }
 
     async fn poll_arrival(&self, node: &str, request: ArrivalRequest) -> Option<Answer<Arrival>> {

@@ -4,7 +4,7 @@
 use super::not_applied;
 use super::order::{Effect, Sequel, sequels};
 use crate::router::Router;
-use crate::router::exec::{not_reached, unknown};
+use crate::router::exec::{key_locked, not_reached, unknown};
 use crate::router::split::{KEYLESS_SLOT, group_of};
 use crate::router::transact::Replying;
 use crate::server::forwarding::watches_reply;
@@ -12,14 +12,17 @@ use crate::server::{
     BatchLimits, Deadline, Presence, SessionView, pipeline_too_large, within_deadline,
 };
 use flotilla_group::messages::exec::REPLY_BYTES_MAX;
-use flotilla_group::messages::forwarding::{Step, StepOutcome};
+use flotilla_group::messages::forwarding::{ForwardRequest, Step, StepOutcome};
+use flotilla_group::messages::recorded::{
+    RECORDED_BYTES_MAX, Recording, ReplyAddress, unrecordable,
+};
 use flotilla_group::messages::script::{require_open_home, unwrap_script_error};
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::api::{ClusterMap, Standing};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -79,24 +82,42 @@ impl Router {
         outcomes
     }
 
-    /// Executes a peer's blocking pop, and does not wait for `--wait-regions`. If the home were
-    /// lost during that round trip, the pop would survive and its element would not.
-    pub(super) async fn pop_for_peer(
+    /// Executes a peer's only step with a recorded reply. It need not wait for `--wait-regions`,
+    /// because the peer sees the write arrive. `None` if it cannot be recorded, and was not applied.
+    pub(super) async fn execute_recorded(
         self: &Arc<Self>,
+        map: &ClusterMap,
         client: &Client,
-        pop: &Command,
-    ) -> (StepOutcome, Option<Release>) {
-        let transaction = Transaction { then: vec![pop.clone()], ..Transaction::default() };
-        let (reply, release) =
-            self.transact_here(client, transaction, Replying::ProvisionalPop).await;
-        let reply = match reply {
-            Reply::Array(mut replies) if replies.len() == 1 => replies.swap_remove(0),
-            refusal => refusal,
+        cluster: ClusterId,
+        request: &ForwardRequest,
+    ) -> Option<(StepOutcome, Option<Release>)> {
+        map.peer(cluster).filter(|peer| peer.standing == Standing::Live)?;
+        let (_, slot) = self.place_of_record(map, client.session, &request.steps)?;
+        let (transaction, is_command) = match request.steps[0].clone() {
+            Step::Command(only) => (Transaction { then: vec![only], ..Default::default() }, true),
+            Step::Transaction(transaction) => (*transaction, false),
+            Step::Watch(_) => return None,
         };
-        match release {
-            Some(release) => (StepOutcome::Unconfirmed(reply), Some(release)),
-            None => (outcome_of(reply), None),
+        let address = ReplyAddress { cluster, slot, id: request.reply_id? };
+        let replying = Replying::Recorded(Recording { address, home: request.home, is_command });
+        let (reply, mut release) = self.transact_here(client, transaction, replying).await;
+        if reply == unrecordable() || (is_command && reply == key_locked()) {
+            return None;
         }
+        // A popped element must reach its client even if the link lags, so its reply is made final.
+        // One that is too large for its record must leave before the home can be lost.
+        let is_pop = is_command && request.steps[0].commands().any(Command::may_block);
+        if let Some(release) = release.take_if(|_| is_pop && reply.size() <= RECORDED_BYTES_MAX)
+            && !release.await
+        {
+            return Some((outcome_of(unknown()), None));
+        }
+        Some(match outcome_of(reply) {
+            StepOutcome::Final(reply) if release.is_some() => {
+                (StepOutcome::Unconfirmed(reply), release)
+            }
+            outcome => (outcome, None),
+        })
     }
 
     async fn transact_here(
@@ -140,7 +161,7 @@ impl Router {
 }
 
 /// Judges a reply by its error code. A script's own errors are wrapped, and so cannot imitate one.
-fn outcome_of(reply: Reply) -> StepOutcome {
+pub(super) fn outcome_of(reply: Reply) -> StepOutcome {
     if reply.is_read_only() {
         StepOutcome::Resend(not_applied("the home is moving"))
     } else if reply.is_try_again() || reply == pipeline_too_large() {

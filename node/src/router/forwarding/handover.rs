@@ -14,7 +14,24 @@ use tokio::time::timeout;
 impl RoutingTable {
     /// Whether every group of a namespace has all that clusters other than the home wrote before
     /// this assignment. It waits for that for up to [`POLL_MAX`].
-    pub(super) async fn has_earlier_writes(
+    /// While one caller waits, the others get `false`.
+    pub(super) async fn is_handed_over(
+        &self,
+        map: &ClusterMap,
+        namespace: NamespaceId,
+        home: Home,
+    ) -> bool {
+        let assignment = self.forwarding.assignments.get(map, namespace, home);
+        if assignment.is_handed_over.get().is_none()
+            && let Ok(_turn) = assignment.handover_check.try_lock()
+            && self.has_earlier_writes(map, namespace, home).await
+        {
+            assignment.is_handed_over.get_or_init(|| ());
+        }
+        assignment.is_handed_over.get().is_some()
+    }
+
+    async fn has_earlier_writes(
         &self,
         map: &ClusterMap,
         namespace: NamespaceId,

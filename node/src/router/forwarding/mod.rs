@@ -7,7 +7,8 @@
 //!
 //! Invariants:
 //! * A step is attempted again only if it was certainly not applied, and its client is still
-//!   connected. It then overtakes no later step of its group (`order`).
+//!   connected. It then overtakes no later step of its group (`order`). A write that a takeover has
+//!   cut off counts as not applied (`resolve`).
 //! * A reply from another cluster is held until this one has all that the home had acknowledged by
 //!   then (`hold`). No connection needs state to read its writes.
 //! * A home never passes a request on, so no request circles while the home moves.
@@ -18,6 +19,7 @@ mod execute;
 mod handover;
 mod hold;
 mod order;
+mod resolve;
 mod scope;
 mod send;
 mod serve;
@@ -35,9 +37,12 @@ use flotilla_group::messages::forwarding::{Step, StepOutcome};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, Home};
+use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::FormatLevel;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use stats::Counts;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -52,6 +57,8 @@ const OPENING_WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Forwarding {
     pub(crate) stats: stats::Stats,
+    /// The namespaces whose homes have `--wait-regions`.
+    pub(crate) waiting_homes: Mutex<BTreeSet<NamespaceId>>,
     assignments: assignment::Assignments,
     in_flight: send::InFlight,
 }

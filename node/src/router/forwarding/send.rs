@@ -1,6 +1,5 @@
 //! The standby's side of one attempt: sends steps through a syncer, and holds their replies.
 
-use super::assignment::Assignment;
 use super::{Obstacle, not_applied};
 use crate::router::Router;
 use crate::server::forwarding::HomeRequest;
@@ -9,9 +8,8 @@ use bytes::Bytes;
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::relay::{RELAY_TIME_MAX, RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::messages::script::long_body;
-use flotilla_group::messages::token::Token;
 use flotilla_net::transport::{Class, RpcError, kinds};
-use flotilla_protocol::command::{Command, Family, Id};
+use flotilla_protocol::command::{Family, Id};
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, Role};
@@ -27,8 +25,6 @@ const IN_FLIGHT_BYTES_MAX: usize = 24 << 20;
 const REQUEST_BYTES_MIN: usize = 8 << 10;
 /// How long one attempt waits for its turn.
 const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long a leader of this cluster may take to confirm what it already has.
-const POP_CHECK_MAX: Duration = Duration::from_millis(50);
 
 /// One permit for each byte that may be in flight.
 pub(super) struct InFlight(Semaphore);
@@ -47,6 +43,14 @@ enum Bodies {
     All,
 }
 
+/// What the home made of a request.
+pub(super) enum Exchanged {
+    /// One for each step.
+    Outcomes(Vec<StepOutcome>),
+    /// It executed nothing, because it cannot record the reply.
+    Unrecordable,
+}
+
 impl Router {
     /// Executes the request's steps in another cluster.
     pub(super) async fn send_to_home(
@@ -56,10 +60,15 @@ impl Router {
         home: Home,
         request: &HomeRequest,
     ) -> Result<Vec<StepOutcome>, Obstacle> {
-        let assignment = self.routes.forwarding.assignments.get(map, namespace.id, home);
-        let checked = self.check_own_copy(map, namespace, home, &assignment).await;
+        let checked = self.check_own_copy(map, namespace, home).await;
         checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
-        self.exchange(map, namespace, (home, &assignment), request).await
+        if let Some(outcome) = self.send_recorded(map, namespace, home, request).await? {
+            return Ok(vec![outcome]);
+        }
+        match self.exchange(map, namespace, home, request, None).await? {
+            Exchanged::Outcomes(outcomes) => Ok(outcomes),
+            Exchanged::Unrecordable => Err(Obstacle::Passing("the home executed nothing".into())),
+        }
     }
 
     /// Says why a write could not be read here afterwards.
@@ -68,8 +77,8 @@ impl Router {
         map: &ClusterMap,
         namespace: &NamespaceInfo,
         home: Home,
-        assignment: &Assignment,
     ) -> Result<(), &'static str> {
+        let assignment = self.routes.forwarding.assignments.get(map, namespace.id, home);
         if !assignment.is_followed_by(map.cluster, (&self.routes, map), namespace) {
             return Err(
                 "the link from the home is paused or down, or this cluster has yet to catch up or \
@@ -79,32 +88,31 @@ impl Router {
         if assignment.arrivals.is_overdue() {
             return Err("the home's earlier writes have not arrived in this cluster");
         }
-        if assignment.is_handed_over.get().is_none() {
-            let turn = assignment.handover_check.try_lock();
-            if turn.is_err() || !self.routes.has_earlier_writes(map, namespace.id, home).await {
-                return Err("this cluster still lacks the last writes of a former home");
-            }
-            assignment.is_handed_over.get_or_init(|| ());
+        if !self.routes.is_handed_over(map, namespace.id, home).await {
+            return Err("this cluster still lacks the last writes of a former home");
         }
         Ok(())
     }
 
-    async fn exchange(
+    /// Sends the steps once, and holds their replies.
+    pub(super) async fn exchange(
         &self,
         map: &ClusterMap,
         namespace: &NamespaceInfo,
-        (home, assignment): (Home, &Assignment),
+        home: Home,
         request: &HomeRequest,
-    ) -> Result<Vec<StepOutcome>, Obstacle> {
+        reply_id: Option<u64>,
+    ) -> Result<Exchanged, Obstacle> {
+        let assignment = self.routes.forwarding.assignments.get(map, namespace.id, home);
         let name = map.peer(home.cluster).map_or("?", |peer| &peer.name);
         let about = |reason: &str| format!("forwarding to the home `{name}` failed: {reason}");
         for bodies in [Bodies::OfEval, Bodies::All] {
             let message = ForwardRequest {
-                namespace: namespace.spec.name.clone(),
-                home,
                 is_resp3: request.session.protocol == Protocol::Resp3,
                 deleter: request.deleter.clone(),
                 steps: with_bodies(&request.steps, bodies),
+                reply_id,
+                ..empty_request(namespace, home)
             };
             let relay = self.relay(map, home.cluster, message.encode());
             let late = |_| Relayed::Unknown("it did not answer in time".into());
@@ -117,8 +125,9 @@ impl Router {
                     return Err(Obstacle::Lasting(Reply::error(format!("ERR {}", about(&reason)))));
                 }
             };
-            let (mut outcomes, token) = match ForwardAnswer::decode(&answer) {
+            let (outcomes, token) = match ForwardAnswer::decode(&answer) {
                 Ok(ForwardAnswer::NeedsBodies) => continue,
+                Ok(ForwardAnswer::Unrecordable) => return Ok(Exchanged::Unrecordable),
                 Ok(ForwardAnswer::Executed { outcomes, token })
                     if outcomes.len() == request.steps.len() =>
                 {
@@ -130,12 +139,7 @@ impl Router {
             memory.iter().for_each(|memory| _ = memory.cover_reads(answer.len()));
             let cause = about(if let Some(token) = token {
                 if assignment.arrivals.wait(&self.routes, &token, time_left(request)).await {
-                    return Ok(outcomes);
-                }
-                if let [StepOutcome::Unconfirmed(reply)] = &outcomes[..]
-                    && self.has_pop_arrived(namespace, &request.steps[0], token).await
-                {
-                    outcomes = vec![StepOutcome::Final(reply.clone())];
+                    return Ok(Exchanged::Outcomes(outcomes));
                 }
                 "its writes did not arrive in this cluster in time"
             } else {
@@ -143,24 +147,32 @@ impl Router {
             });
             self.note_obstacle(request, &cause);
             let unread = |(step, outcome)| unreadable(request, step, outcome, &cause);
-            return Ok(request.steps.iter().zip(outcomes).map(unread).collect());
+            return Ok(Exchanged::Outcomes(
+                request.steps.iter().zip(outcomes).map(unread).collect(),
+            ));
         }
         Err(Obstacle::Passing(about("it did not accept a script")))
     }
 
-    /// Whether the group of a pop has its part of a token, although another group lags.
-    async fn has_pop_arrived(
+    /// Whether `cluster` answers as the home, and all that it has acknowledged then arrives here.
+    pub(super) async fn catch_up_with(
         &self,
         namespace: &NamespaceInfo,
-        pop: &Step,
-        mut token: Token,
+        cluster: ClusterId,
     ) -> bool {
-        let Some(key) = pop.commands().find_map(Command::first_key) else { return false };
-        let slot = namespace.options.routing.slot(key);
-        for (_, marks) in &mut token.namespaces {
-            marks.retain(|mark| mark.slots.contains(slot));
-        }
-        matches!(timeout(POP_CHECK_MAX, self.routes.await_token(token, false)).await, Ok(Ok(())))
+        let Some(map) = self.routes.map() else { return false };
+        let known = self.routes.home_and_writability(&map, namespace);
+        let Some((home, _)) = known.filter(|(home, _)| home.cluster == cluster) else {
+            return false;
+        };
+        let relayed = self.relay(&map, home.cluster, empty_request(namespace, home).encode()).await;
+        let Relayed::Answered(answer) = relayed else { return false };
+        let Ok(ForwardAnswer::Executed { token: Some(token), .. }) = ForwardAnswer::decode(&answer)
+        else {
+            return false;
+        };
+        let assignment = self.routes.forwarding.assignments.get(&map, namespace.id, home);
+        assignment.arrivals.wait(&self.routes, &token, RELAY_TIME_MAX).await
     }
 
     /// Asks the syncers in turn, the live ones first, until one has sent the request.
@@ -192,14 +204,19 @@ impl Router {
     }
 
     /// The outcomes of a request that the home may have executed.
-    fn unanswered(&self, request: &HomeRequest, cause: &str) -> Vec<StepOutcome> {
+    fn unanswered(&self, request: &HomeRequest, cause: &str) -> Exchanged {
         self.note_obstacle(request, cause);
-        request.steps.iter().map(|step| lost(request, step, cause)).collect()
+        Exchanged::Outcomes(request.steps.iter().map(|step| lost(request, step, cause)).collect())
     }
 
     fn note_obstacle(&self, request: &HomeRequest, cause: &str) {
         self.routes.forwarding.stats.note_obstacle(request.session.namespace, cause);
     }
+}
+
+fn empty_request(namespace: &NamespaceInfo, home: Home) -> ForwardRequest {
+    let (namespace, steps) = (namespace.spec.name.clone(), Vec::new());
+    ForwardRequest { namespace, home, is_resp3: false, deleter: None, steps, reply_id: None }
 }
 
 fn time_left(request: &HomeRequest) -> Duration {
@@ -228,8 +245,8 @@ fn unreadable(
     let is_script = step.commands().any(|command| command.spec.family == Family::Scripting);
     match &at_home {
         StepOutcome::Resend(_) => at_home,
-        StepOutcome::Final(reply) if reply.is_error() && !is_script => at_home,
-        StepOutcome::Final(Reply::NullArray) if matches!(step, Step::Transaction(_)) => at_home,
+        _ if at_home.reply().is_error() && !is_script => at_home,
+        _ if matches!((step, at_home.reply()), (Step::Transaction(_), Reply::NullArray)) => at_home,
         // The reply has the only copy of a popped element.
         StepOutcome::Final(_) if request.is_blocking => at_home,
         _ => lost(request, step, cause),

@@ -11,7 +11,6 @@ use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unkno
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::replica::provisional::Release;
-use flotilla_protocol::command::Id;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::ClusterId;
@@ -58,14 +57,17 @@ impl Router {
             return Ok(ForwardAnswer::NeedsBodies);
         }
         let (outcomes, release) = match scope {
-            Ok(_) => self.execute_checked(&map, info, &request).await,
+            Ok(_) => match self.execute_checked(&map, info, peer, &request).await {
+                Some(executed) => executed,
+                None => return Ok(ForwardAnswer::Unrecordable),
+            },
             Err(refusal) => (vec![StepOutcome::Final(refusal); request.steps.len()], None),
         };
         let limits = BatchLimits::of_writes(usize::MAX, routes.reply_memory());
         let mut outcomes = fit(&request.steps, outcomes, &limits);
         let done = request.steps.iter().zip(&outcomes).filter(|(_, it)| !it.is_resend());
         routes.forwarding.stats.accept(done.filter(|(step, _)| step.writes()).count() as u64);
-        let token = match outcomes.iter().all(StepOutcome::is_resend) {
+        let token = match !outcomes.is_empty() && outcomes.iter().all(StepOutcome::is_resend) {
             true => None,
             false => rounds.token(routes, &namespaces).await,
         };
@@ -102,13 +104,14 @@ impl Router {
         }
     }
 
-    /// Also returns the release of a pop that is still unconfirmed.
+    /// Also returns the release of a write that is still unconfirmed. `None` if it is unrecordable.
     async fn execute_checked(
         self: &Arc<Self>,
         map: &ClusterMap,
         namespace: &NamespaceInfo,
+        peer: ClusterId,
         request: &ForwardRequest,
-    ) -> (Vec<StepOutcome>, Option<Release>) {
+    ) -> Option<(Vec<StepOutcome>, Option<Release>)> {
         let session = SessionView {
             client: 0,
             namespace: namespace.id,
@@ -124,14 +127,11 @@ impl Router {
             }
         }
         let client = Client { session, deadline: None, presence: None };
-        match &request.steps[..] {
-            // An entry of a stream stays pending, so a lost reply does not lose it.
-            [Step::Command(pop)] if pop.may_block() && pop.spec.id != Id::XreadGroup => {
-                let (outcome, release) = self.pop_for_peer(&client, pop).await;
-                (vec![outcome], release)
-            }
-            steps => (self.execute_steps(map, &client, steps).await, None),
+        if request.reply_id.is_none() {
+            return Some((self.execute_steps(map, &client, &request.steps).await, None));
         }
+        let (outcome, release) = self.execute_recorded(map, &client, peer, request).await?;
+        Some((vec![outcome], release))
     }
 }
 
@@ -139,9 +139,13 @@ impl Router {
 fn fit(steps: &[Step], outcomes: Vec<StepOutcome>, memory: &BatchLimits) -> Vec<StepOutcome> {
     let mut space = ANSWER_BYTES_MAX;
     let fitted = steps.iter().zip(outcomes).map(|(step, outcome)| {
-        let StepOutcome::Final(reply) = outcome else { return outcome };
+        let (reply, kind): (_, fn(Reply) -> StepOutcome) = match outcome {
+            StepOutcome::Final(reply) => (reply, StepOutcome::Final),
+            StepOutcome::Unconfirmed(reply) => (reply, StepOutcome::Unconfirmed),
+            StepOutcome::Resend(_) => return outcome,
+        };
         let cause = "the replies of this pipeline are too large to forward: send fewer at once";
-        StepOutcome::Final(match space.checked_sub(reply.size()) {
+        kind(match space.checked_sub(reply.size()) {
             Some(left) => {
                 space = left;
                 memory.admit(reply, step.writes())

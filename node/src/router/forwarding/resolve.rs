@@ -1,0 +1,158 @@
+//! Finds the outcome of a write that its home has not answered, from the
+//! [recorded reply](flotilla_group::messages::recorded) that travels with the write.
+//!
+//! * If this cluster has the record, the client gets that reply.
+//! * If the home has moved, and this cluster has all of the former home that will ever count, a
+//!   write without a record was not applied. It is then sent to the new home.
+//!
+//! This is done only under `--wait-regions`. Without it operators apply the former home's cut-off
+//! writes, which would repeat one that was sent again.
+
+use super::execute::outcome_of;
+use super::send::Exchanged;
+use super::{HOME_WAIT_MAX, Obstacle, is_abandoned, not_applied};
+use crate::router::split::place;
+use crate::router::{RETRY_PAUSE_MAX, Router};
+use crate::server::SessionView;
+use crate::server::forwarding::{HomeRequest, is_message};
+use flotilla_group::messages::forwarding::{Step, StepOutcome};
+use flotilla_group::messages::recorded::{ReplyLookup, ReplyQuery};
+use flotilla_protocol::command::Command;
+use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
+use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::Slot;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+
+/// How long an answer may take before its record is looked for, and the pause between such lookups.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
+/// How long one lookup may take. The leader's search reaches further back by as much.
+const LOOKUP_MAX: Duration = Duration::from_secs(1);
+/// The pause between two checks of whether a home that left a write unanswered serves again.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// An attempt whose reply the home records.
+struct Attempt<'a> {
+    request: &'a HomeRequest,
+    namespace: &'a NamespaceInfo,
+    home: Home,
+    /// This cluster's group of the keys.
+    group: GroupId,
+    id: u64,
+    sent: Instant,
+}
+
+impl Router {
+    /// The group and first slot of a request that can be recorded: one write, all of whose effects
+    /// are in one group.
+    pub(super) fn place_of_record(
+        &self,
+        map: &ClusterMap,
+        session: SessionView,
+        steps: &[Step],
+    ) -> Option<(GroupId, Slot)> {
+        let [step] = steps else { return None };
+        let is_shipped =
+            |it: &Command| is_message(it) || (it.first_key().is_some() && !it.spans_groups());
+        let mut keys =
+            step.commands().filter(|it| !is_message(it)).flat_map(Command::keys).peekable();
+        let is_recordable = step.writes()
+            && keys.peek().is_some()
+            && step.commands().all(is_shipped)
+            && self.routes.policy(map, session.namespace).shipped_level >= FormatLevel::FIVE;
+        is_recordable.then(|| place(map, session, keys).ok()).flatten()
+    }
+
+    /// Sends a request whose reply the home records. `None` if it must be sent without a record.
+    pub(super) async fn send_recorded(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+        home: Home,
+        request: &HomeRequest,
+    ) -> Result<Option<StepOutcome>, Obstacle> {
+        let waits = self.routes.forwarding.waiting_homes.lock().contains(&namespace.id);
+        let at = waits.then(|| self.place_of_record(map, request.session, &request.steps));
+        let Some((group, _)) = at.flatten() else { return Ok(None) };
+        let (id, sent) = (rand::random(), Instant::now());
+        let attempt = Attempt { request, namespace, home, group, id, sent };
+        // A takeover can be over before the link to a dead home has timed out.
+        let mut resolved = Box::pin(self.resolve(&attempt));
+        let exchanged = tokio::select! {
+            biased;
+            exchanged = self.exchange(map, namespace, home, request, Some(id)) => exchanged?,
+            outcome = &mut resolved => return Ok(Some(outcome)),
+        };
+        let Exchanged::Outcomes(mut outcomes) = exchanged else { return Ok(None) };
+        let outcome = outcomes.swap_remove(0);
+        if outcome.is_resend() || !outcome.reply().is_error() || !outcome.reply().may_have_written()
+        {
+            return Ok(Some(outcome));
+        }
+        Ok(Some(tokio::select! {
+            found = resolved => found,
+            found = Box::pin(self.resolve_at_same_home(&attempt)) => found.unwrap_or(outcome),
+            () = until_given_up(&attempt) => outcome,
+        }))
+    }
+
+    /// Returns only once the outcome is known.
+    async fn resolve(&self, attempt: &Attempt<'_>) -> StepOutcome {
+        // Other replies wait for the move, which shows that the other groups lack nothing (`hold`).
+        let needs_no_hold = attempt.request.is_blocking || attempt.namespace.options.colocated;
+        sleep(LOOKUP_INTERVAL).await;
+        let mut last_lookup = (attempt.sent, None);
+        loop {
+            let successor = self.successor(attempt).await;
+            let is_due = last_lookup.1 != successor || last_lookup.0.elapsed() >= LOOKUP_INTERVAL;
+            if is_due && (successor.is_some() || needs_no_hold) {
+                if let Some(outcome) = self.look_up(attempt, successor).await {
+                    return outcome;
+                }
+                last_lookup = (Instant::now(), successor);
+            }
+            sleep(RETRY_PAUSE_MAX).await;
+        }
+    }
+
+    /// The assignment that has moved the home away, once this cluster has the writes before it.
+    async fn successor(&self, attempt: &Attempt<'_>) -> Option<Home> {
+        let (map, namespace) = (self.routes.map()?, attempt.namespace);
+        let (home, _) = self.routes.home_and_writability(&map, namespace)?;
+        let has_moved = home > attempt.home && home.cluster != attempt.home.cluster;
+        (has_moved && self.routes.is_handed_over(&map, namespace.id, home).await).then_some(home)
+    }
+
+    /// Waits until the same home answers again, as after the loss of a syncer or a leader. A write
+    /// without a record stays unknown, because that home may yet apply it.
+    async fn resolve_at_same_home(&self, attempt: &Attempt<'_>) -> Option<StepOutcome> {
+        while !self.catch_up_with(attempt.namespace, attempt.home.cluster).await {
+            sleep(PROBE_INTERVAL).await;
+        }
+        self.look_up(attempt, None).await
+    }
+
+    async fn look_up(&self, attempt: &Attempt<'_>, successor: Option<Home>) -> Option<StepOutcome> {
+        let Attempt { group, id, sent, .. } = *attempt;
+        let age = sent.elapsed() + LOOKUP_MAX;
+        let query = ReplyQuery { group, id, age_ms: age.as_millis() as u64 + 1, successor };
+        let lookup = timeout(LOOKUP_MAX, self.routes.recorded_reply(query)).await.ok()?.ok()?;
+        let (label, outcome) = match lookup {
+            // After a pause of this process, a late answer can beat the timeout.
+            ReplyLookup::Absent if sent.elapsed() <= age => {
+                ("absent", StepOutcome::Resend(not_applied("the former home was lost")))
+            }
+            _ => ("applied", outcome_of(lookup.reply()?)),
+        };
+        metrics::counter!("flotilla_forwarding_resolved_total", "outcome" => label).increment(1);
+        Some(outcome)
+    }
+}
+
+async fn until_given_up(attempt: &Attempt<'_>) {
+    while attempt.sent.elapsed() < HOME_WAIT_MAX && !is_abandoned(attempt.request) {
+        attempt.request.limits.presence.iter().for_each(|presence| presence.ask());
+        sleep(RETRY_PAUSE_MAX).await;
+    }
+}
