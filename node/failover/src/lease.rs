@@ -3,7 +3,7 @@
 use crate::messages::{AloneFlag, Grant, LeaseRequest, Terms};
 use crate::policy::{Guard, Policy};
 use crate::progress::{Position, Progress};
-use crate::timing::{LEASE_USED_MS, RECENT_MS};
+use crate::timing::{LEASE_SEEN_MS, LEASE_USED_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{ClusterId, GroupId};
@@ -39,6 +39,7 @@ struct Answer {
     marks: BTreeMap<GroupId, AloneFlag>,
     lost: BTreeMap<GroupId, Position>,
     alone: bool,
+    leased_home: Option<ClusterId>,
 }
 
 /// What a node has heard from the voters about one namespace.
@@ -81,8 +82,9 @@ impl Holder {
         }
         let marks = claim.led.iter().filter_map(|led| Some((led.group, led.mark?))).collect();
         let granted = grant.granted.then_some(terms.home);
-        let (lost, alone) = (grant.lost, grant.alone);
-        self.answers.insert(voter, Answer { asked_ms, version, granted, marks, lost, alone });
+        let (lost, alone, leased_home) = (grant.lost, grant.alone, grant.leased_home);
+        let answer = Answer { asked_ms, version, granted, marks, lost, alone, leased_home };
+        self.answers.insert(voter, answer);
         if self.policy.as_ref().is_none_or(|known| known.guard.version < version) {
             self.policy = Some(grant.policy);
         }
@@ -107,6 +109,12 @@ impl Holder {
             |id| self.answers.get(&id).is_some_and(|it| now_ms < it.asked_ms + RECENT_MS);
         let latest = self.policy.iter().map(|policy| &policy.guard);
         !guard.automatic || latest.chain([guard]).any(|guard| guard.has_majority(has_answered))
+    }
+
+    /// In a standby: the home, if some voter has just seen it hold its lease.
+    pub fn leased_home(&self, now_ms: u64) -> Option<ClusterId> {
+        let recent = |it: &&Answer| now_ms < it.asked_ms + LEASE_SEEN_MS;
+        self.answers.values().filter(recent).find_map(|it| it.leased_home)
     }
 
     /// The guard that a group under the assignment `home` shall adopt now (rule 6).

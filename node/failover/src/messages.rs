@@ -164,6 +164,9 @@ pub struct Grant {
     /// Under `--alone-after`: some group of the home is recorded as alone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub alone: bool,
+    /// To a standby: the home, if it has just reported that it holds its lease.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leased_home: Option<ClusterId>,
 }
 
 /// What two voters tell each other. It is complete each time, so it may be lost or repeated.

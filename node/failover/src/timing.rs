@@ -14,6 +14,9 @@ pub const CLAIM_RETRY_MS: u64 = 100;
 pub const GOSSIP_INTERVAL_MS: u64 = 250;
 /// A message counts as recent for this long.
 pub const RECENT_MS: u64 = 1_500;
+/// A voter tells standbys of the home's lease for this long after the home has reported it, and they
+/// believe that for as long again.
+pub const LEASE_SEEN_MS: u64 = 2 * CLAIM_INTERVAL_MS;
 /// A home is lost when none of its nodes has been heard for this long.
 pub const SILENCE_MS: u64 = LEASE_MS;
 /// A home is also lost when one of its groups has had no leader that commits for this long.

@@ -1,8 +1,9 @@
 //! Under `--wait-regions 1`, a write in flight outlives its home: it is applied exactly once, and
 //! its client gets the right reply.
 
-use super::{assign_home, connect, pipelined, total};
+use super::{assert_begins, assign_home, await_writes, connect, pipelined, total};
 use crate::harness::{Connection, Demo, Load, alone, words};
+use std::time::{Duration, Instant};
 
 /// Raises a client's counter `#` to `@`, and the reply that shows it.
 const WRITES: [(&[&str], &str); 4] = [
@@ -12,6 +13,8 @@ const WRITES: [(&[&str], &str); 4] = [
     (&["RPUSH q# @", "BRPOP q# 0", "INCR #"], "1; q# @; @"),
 ];
 const CLIENTS: usize = 24;
+/// After this time, redis-py sends a command again.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs clients in west that accept no error, and checks their counters afterwards.
 fn stay_exact_during(demo: &Demo, steps: impl FnOnce()) {
@@ -48,6 +51,22 @@ fn a_large_command_runs_once(demo: &Demo) {
     assert_eq!(west.call("LLEN long"), "7000");
 }
 
+/// The voters still see the home, so no takeover will settle the write.
+fn a_lost_syncer_is_reported_before_a_client_resends(demo: &Demo) {
+    demo.ctl(&words("wan east west --rtt 1000ms"));
+    let (mut west, began) = (connect(demo, "west"), Instant::now());
+    west.send_line("INCR once");
+    demo.redis("east", 0).becomes(&["GET", "once"], "1");
+    demo.ctl(&["kill", "west-syncer"]);
+    assert_begins(&west.frame(), "UNKNOWN");
+    assert!(began.elapsed() < CLIENT_TIMEOUT, "{:?}", began.elapsed());
+    demo.ctl(&words("wan east west --rtt 20ms"));
+    demo.ctl(&["restart", "west-syncer"]);
+    await_writes(demo, "west");
+    assert_eq!(west.call("GET once"), "1");
+    demo.is_protected("east");
+}
+
 /// The reply to a pop follows its write by a round trip. The home dies in between.
 fn kill_home_during_a_pop(demo: &Demo) {
     let mut worker = connect(demo, "west");
@@ -69,6 +88,7 @@ fn writes_in_flight_are_applied_once_and_answered_when_the_home_is_killed() {
     demo.automate(&["--wait-regions", "1"]);
     demo.is_protected("east");
     a_large_command_runs_once(&demo);
+    a_lost_syncer_is_reported_before_a_client_resends(&demo);
     let mut subscriber =
         Connection::subscribed(&demo.address("west", 0, "forwarding"), "PSUBSCRIBE *");
 

@@ -5,7 +5,7 @@ use crate::messages::{ByNamespace, Grant, LeaseRequest, LedGroup, Terms};
 use crate::policy::Clusters;
 use crate::progress::Continuity;
 use crate::record::{Record, Served};
-use crate::timing::{LEASE_MS, RECENT_MS};
+use crate::timing::{LEASE_MS, LEASE_SEEN_MS, RECENT_MS};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::collections::BTreeMap;
@@ -112,7 +112,11 @@ impl Voter {
             let policy = record.policy.clone();
             let alone = policy.guard.alone_after_ms.is_some()
                 && record.served.as_ref().is_some_and(|it| !it.alone.is_empty());
-            let grant = Grant { policy, granted, lost: lost.collect(), alone };
+            let leased_home = Some(record.known.cluster).filter(|home| {
+                let leased_ms = watch.clusters.get(home).and_then(|it| it.leased_ms);
+                !is_home && leased_ms.is_some_and(|at_ms| now_ms < at_ms + LEASE_SEEN_MS)
+            });
+            let grant = Grant { policy, granted, lost: lost.collect(), alone, leased_home };
             grants.insert(namespace.clone(), grant);
         }
         grants

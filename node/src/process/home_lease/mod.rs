@@ -87,7 +87,8 @@ impl Claimant {
         self.namespaces.values_mut().for_each(|it| it.publish(&self.keeper.routes, &map, now_ms));
         let lost = self.namespaces.values().filter(|it| it.is_lost).map(|it| it.id);
         *self.keeper.routes.unleased.lock() = lost.collect();
-        let waiting = self.namespaces.values().filter(|it| it.waits()).map(|it| it.id);
+        let waiting = self.namespaces.values().filter(|it| it.waits());
+        let waiting = waiting.map(|it| (it.id, it.holder.leased_home(now_ms)));
         *self.keeper.routes.forwarding.waiting_homes.lock() = waiting.collect();
         self.keeper.routes.replica_reads.lock().retain(|id, _| map.home_of(*id).is_some());
         if claims || self.namespaces.values().any(Namespace::is_urgent) {

@@ -37,12 +37,12 @@ use flotilla_group::messages::forwarding::{Step, StepOutcome};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, Home};
-use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::ids::{ClusterId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use stats::Counts;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
@@ -57,8 +57,9 @@ const OPENING_WAIT_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Forwarding {
     pub(crate) stats: stats::Stats,
-    /// The namespaces whose homes have `--wait-regions`.
-    pub(crate) waiting_homes: Mutex<BTreeSet<NamespaceId>>,
+    /// The namespaces whose homes have `--wait-regions`. Each has its home if the voters see that
+    /// hold its lease.
+    pub(crate) waiting_homes: Mutex<BTreeMap<NamespaceId, Option<ClusterId>>>,
     assignments: assignment::Assignments,
     in_flight: send::InFlight,
 }

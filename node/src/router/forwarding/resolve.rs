@@ -29,6 +29,9 @@ use tokio::time::{sleep, timeout};
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one lookup may take. The leader's search reaches further back by as much.
 const LOOKUP_MAX: Duration = Duration::from_secs(1);
+/// How long an unanswered write waits if no takeover is in sight. After 5 s, redis-py would resend
+/// it without telling its caller.
+const SHORT_WAIT_MAX: Duration = Duration::from_secs(4);
 /// The pause between two checks of whether a home that left a write unanswered serves again.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -41,6 +44,13 @@ struct Attempt<'a> {
     group: GroupId,
     id: u64,
     sent: Instant,
+}
+
+impl Attempt<'_> {
+    /// Whether its reply must wait until the other groups are known to lack nothing (`hold`).
+    fn needs_hold(&self) -> bool {
+        !self.request.is_blocking && !self.namespace.options.colocated
+    }
 }
 
 impl Router {
@@ -72,7 +82,7 @@ impl Router {
         home: Home,
         request: &HomeRequest,
     ) -> Result<Option<StepOutcome>, Obstacle> {
-        let waits = self.routes.forwarding.waiting_homes.lock().contains(&namespace.id);
+        let waits = self.routes.forwarding.waiting_homes.lock().contains_key(&namespace.id);
         let at = waits.then(|| self.place_of_record(map, request.session, &request.steps));
         let Some((group, _)) = at.flatten() else { return Ok(None) };
         let (id, sent) = (rand::random(), Instant::now());
@@ -93,20 +103,18 @@ impl Router {
         Ok(Some(tokio::select! {
             found = resolved => found,
             found = Box::pin(self.resolve_at_same_home(&attempt)) => found.unwrap_or(outcome),
-            () = until_given_up(&attempt) => outcome,
+            () = self.give_up(&attempt) => outcome,
         }))
     }
 
     /// Returns only once the outcome is known.
     async fn resolve(&self, attempt: &Attempt<'_>) -> StepOutcome {
-        // Other replies wait for the move, which shows that the other groups lack nothing (`hold`).
-        let needs_no_hold = attempt.request.is_blocking || attempt.namespace.options.colocated;
         sleep(LOOKUP_INTERVAL).await;
         let mut last_lookup = (attempt.sent, None);
         loop {
             let successor = self.successor(attempt).await;
             let is_due = last_lookup.1 != successor || last_lookup.0.elapsed() >= LOOKUP_INTERVAL;
-            if is_due && (successor.is_some() || needs_no_hold) {
+            if is_due && (successor.is_some() || !attempt.needs_hold()) {
                 if let Some(outcome) = self.look_up(attempt, successor).await {
                     return outcome;
                 }
@@ -148,11 +156,26 @@ impl Router {
         metrics::counter!("flotilla_forwarding_resolved_total", "outcome" => label).increment(1);
         Some(outcome)
     }
-}
 
-async fn until_given_up(attempt: &Attempt<'_>) {
-    while attempt.sent.elapsed() < HOME_WAIT_MAX && !is_abandoned(attempt.request) {
-        attempt.request.limits.presence.iter().for_each(|presence| presence.ask());
-        sleep(RETRY_PAUSE_MAX).await;
+    /// Returns when the client should be told that the outcome is unknown.
+    async fn give_up(&self, attempt: &Attempt<'_>) {
+        let Attempt { request, sent, .. } = attempt;
+        while sent.elapsed() < HOME_WAIT_MAX
+            && !is_abandoned(request)
+            && (sent.elapsed() < SHORT_WAIT_MAX || self.is_worth_waiting(attempt))
+        {
+            request.limits.presence.iter().for_each(|presence| presence.ask());
+            sleep(RETRY_PAUSE_MAX).await;
+        }
+    }
+
+    /// Whether to risk the client's timeout: for a popped element, or for a takeover. That of
+    /// several survivors takes too long to hold the reply to an applied write.
+    fn is_worth_waiting(&self, attempt: &Attempt<'_>) -> bool {
+        let leased =
+            self.routes.forwarding.waiting_homes.lock().get(&attempt.namespace.id).copied();
+        let is_lost = leased.flatten() != Some(attempt.home.cluster);
+        let is_sole_survivor = self.routes.map().is_some_and(|map| map.peers.len() == 1);
+        attempt.request.is_blocking || (is_lost && (is_sole_survivor || !attempt.needs_hold()))
     }
 }
