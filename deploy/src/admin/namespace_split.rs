@@ -31,7 +31,8 @@ pub struct SplitArgs {
     /// Confirm the split.
     #[arg(long, conflicts_with = "dry_run")]
     yes: bool,
-    /// Split even if commands have recently used keys of several slots together.
+    /// Split even if commands have recently used keys of several slots together, or an archive
+    /// lags.
     #[arg(long)]
     force: bool,
     /// Delete the new groups of an unfinished split. Needs no --yes.

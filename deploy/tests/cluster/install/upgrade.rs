@@ -3,6 +3,7 @@
 //! `.ci/released-binary` builds each release once from the repository's history, unless a variable
 //! that it lists, such as `FLOTILLA_RELEASED_BIN`, names the binary.
 
+mod followers;
 mod homes;
 
 use crate::harness::{
@@ -79,12 +80,16 @@ impl Installation {
 
     /// Restarts a member from the installed binary.
     fn restart(&self, name: &str) {
+        self.restart_without_waiting(name);
+        self.demo.wait_healthy();
+    }
+
+    fn restart_without_waiting(&self, name: &str) {
         self.terminate(name);
         eventually("the demo restarts it", || {
             let output = self.demo.try_ctl(&["restart", name]);
             output.status.success().then_some(()).ok_or_else(|| output_text(&output))
         });
-        self.demo.wait_healthy();
     }
 
     /// Restarts every member of a cluster from the binary under test.

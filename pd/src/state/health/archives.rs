@@ -22,6 +22,18 @@ impl State {
         lines.extend(self.archives().iter().filter_map(problem));
     }
 
+    /// An archiver of an earlier release stalls when the level rises. It would take a swap for a
+    /// drop, and release the log that it has not read. Reports name neither an archive's release
+    /// nor its namespaces, so every late one counts. An exporter keeps its hold and loses nothing.
+    pub(in crate::state) fn late_archive_refusal(&self) -> Option<String> {
+        let late = self.archives().into_iter().find(|it| !it.export && is_late(it))?;
+        Some(format!(
+            "{}; with --force the split goes ahead, and a running archiver of an earlier release \
+             loses the writes that it has not read",
+            problem(&late)?
+        ))
+    }
+
     pub(in crate::state) fn restore_problems(&self, lines: &mut Vec<String>) {
         let groups = self.node_reports().flat_map(|report| &report.restoring);
         let groups = groups.filter_map(|id| self.durable.groups.get(id));
@@ -34,6 +46,10 @@ impl State {
             ));
         }
     }
+}
+
+fn is_late(archive: &ArchiveStatus) -> bool {
+    archive.lag_seconds > archive.lag_max_seconds
 }
 
 fn named(archive: &ArchiveStatus) -> String {
@@ -55,10 +71,10 @@ fn problem(archive: &ArchiveStatus) -> Option<String> {
         true => ("export", "its files are out of date until its new snapshot is complete"),
         false => ("backup", "later writes can be restored once its new base is complete"),
     };
-    if archive.lag_seconds > archive.lag_max_seconds {
+    if is_late(archive) {
         return Some(format!(
-            "{} is {:.0} s behind: check its `flotilla {command} --follow`, or end it with \
-             `flotilla {command} --release {}`",
+            "{} is {:.0} s behind: check its `flotilla {command} --follow` and upgrade it if it \
+             is older than the cluster, or end it with `flotilla {command} --release {}`",
             named(archive),
             archive.lag_seconds,
             archive.id

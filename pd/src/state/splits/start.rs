@@ -100,10 +100,10 @@ impl State {
                 self.info_of(target).spec.name
             );
         }
-        match self.mixed_slots_refusal(target) {
-            Some(reason) if !force => Err(Refusal(reason)),
-            _ => Ok(()),
-        }
+        // `force` overrides both, so neither may hide the other.
+        let reasons = [self.mixed_slots_refusal(target), self.late_archive_refusal()];
+        let reasons = Vec::from_iter(reasons.into_iter().flatten());
+        if force || reasons.is_empty() { Ok(()) } else { Err(Refusal(reasons.join("; also, "))) }
     }
 
     fn create_staging(

@@ -247,6 +247,24 @@ fn neither_an_old_map_nor_an_old_store_undoes_a_swap() {
 }
 
 #[test]
+fn a_late_archive_refuses_the_start_and_the_pause_unless_forced() {
+    let report_late = |world: &mut World, export: bool| {
+        let late = ArchiveStatus { lag_seconds: 9.0, export, ..Default::default() };
+        report(world, |_, report| report.archives.push(late.clone()));
+    };
+    let mut world = cluster(1);
+    report_late(&mut world, false);
+    assert!(start(&mut world, 4).unwrap_err().contains("is 9 s behind"));
+    report_late(&mut world, true);
+    assert_eq!(start(&mut world, 4), Ok(true));
+    report_late(&mut world, false);
+    for (force, expected) in [(false, SplitPhase::Copying), (true, SplitPhase::Pausing)] {
+        send(&mut world, SplitRequest::Pause { staging: STAGING, force });
+        assert_eq!(phase(&world), Some(expected));
+    }
+}
+
+#[test]
 fn old_groups_stay_until_all_children_are_open_and_no_follower_holds_them() {
     for by_operator in [false, true] {
         let mut world = copying();
@@ -269,6 +287,7 @@ fn old_groups_stay_until_all_children_are_open_and_no_follower_holds_them() {
         assert!(start(&mut world, 8).unwrap_err().contains("still has the old groups"));
         if by_operator {
             world.ask(drop_old);
+            report(&mut world, |_, _| {});
         } else {
             report(&mut world, |load, _| {
                 load.splits.opened.extend(&children);
