@@ -30,9 +30,9 @@ TEST := cargo test $(CHECKED) --workspace --no-fail-fast
 END_TO_END = $(TEST) --test cluster -- --test-threads 256 $(TEST_ARGS)
 TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main.rs $(crate)/tests/*.rs))
 TEST_PROGRAMS := $(basename $(notdir $(patsubst %/main.rs,%,$(filter-out node/src/% deploy/src/%,$(TEST_ROOTS)))))
-# Slow tests whose names contain one of these run against the packaged binary: they measure time, or
-# install it on other hosts.
-PACKAGED_TESTS := million costs_at_most as_fast_as install::playbooks::
+# Slow tests whose names contain one of these run against the packaged binary: they measure time,
+# install it on other hosts, or take it through a whole day.
+PACKAGED_TESTS := million costs_at_most as_fast_as install::playbooks:: install::day::
 
 BUILD_ARGS ?=
 TEST_ARGS ?=

@@ -1,6 +1,7 @@
 //! Ways to run Flotilla, its configuration, and upgrades from earlier releases.
 
 mod configuration;
+mod day;
 mod demo_load;
 mod demo_sentinel;
 mod hangup;

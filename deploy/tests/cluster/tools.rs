@@ -8,7 +8,7 @@ mod dashboard;
 mod declared;
 mod drill;
 mod hints;
-mod import;
+pub mod import;
 mod monitoring;
 mod status;
 mod usage;

@@ -9,14 +9,20 @@ pub struct Redis {
     runtime: tokio::runtime::Runtime,
     pub(super) address: String,
     client: Option<Client>,
+    timeout: Duration,
 }
 
 impl Redis {
     /// Connects when first used, and again after an error.
     pub fn new(address: &str) -> Redis {
+        Redis::with_timeout(address, Duration::from_secs(10))
+    }
+
+    /// The same with another timeout for each command.
+    pub fn with_timeout(address: &str, timeout: Duration) -> Redis {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let (runtime, address) = (runtime.expect("a runtime"), address.into());
-        Redis { runtime, address, client: None }
+        Redis { runtime, address, client: None, timeout }
     }
 
     /// Makes the next command open a new connection, without the `AUTH` and `SELECT` of this one.
@@ -37,7 +43,7 @@ impl Redis {
         let call = async {
             let mut client = match self.client.take() {
                 Some(client) => client,
-                None => Client::connect(&self.address, Duration::from_secs(10)).await?,
+                None => Client::connect(&self.address, self.timeout).await?,
             };
             let reply = client.call(args).await?;
             self.client = Some(client);

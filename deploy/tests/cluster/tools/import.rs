@@ -24,11 +24,12 @@ use std::time::Instant;
 
 /// Enough elements for a key to be compared in pages, and to have its changes replayed.
 const LARGE: usize = 4_000;
-const KEYS: usize = 300;
+pub const KEYS: usize = 300;
 const LIBRARY: &str =
     "#!lua name=greet\nredis.register_function('hello', function() return 'hi' end)";
 
-fn filled(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> RedisServer {
+/// Starts a source with every type, [`KEYS`] mixed keys, and the function `hello`.
+pub fn filled(program: impl AsRef<Path>, dir: &Path, settings: &[&str]) -> RedisServer {
     let source = RedisServer::start(program, dir, settings);
     pipe(&source.address, every_type(LARGE).into_iter().chain((0..KEYS).map(mixed_key)));
     source.client(0).call(&["FUNCTION", "LOAD", LIBRARY]);
