@@ -89,7 +89,7 @@ fn writes_keys(command: &Command) -> bool {
     command.spec.flags.has(Flags::WRITE) && !defines
 }
 
-fn may_write_keys(command: &Command) -> bool {
+pub(super) fn may_write_keys(command: &Command) -> bool {
     let spec = command.spec;
     let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
     writes_keys(command) || (is_script && !spec.flags.has(Flags::READONLY))

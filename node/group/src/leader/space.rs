@@ -7,7 +7,7 @@
 //! other's last writes, and then the deletes and watermarks that come after them. A full sync goes
 //! on to a quarter: it brings a region the deletes without the backlog that did not fit.
 
-use super::home::Admission;
+use super::home::{Admission, may_write_keys};
 use super::{Leader, Work};
 use crate::messages::sync::{Answer, RemoteBatch};
 use crate::messages::transaction::Ask;
@@ -16,7 +16,7 @@ use crate::sync::full::import_request::StateStep;
 use flotilla_base::codec::Decoder;
 use flotilla_eval::admission::{adds_data, admit_explained, no_space};
 use flotilla_model::Effect;
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::{DiskLevel, DiskRoom};
 use flotilla_topology::refusal;
@@ -28,9 +28,20 @@ fn batch_adds_data(batch: &RemoteBatch) -> bool {
 }
 
 impl Leader {
-    /// Checks a command of a script against the policy.
+    /// Checks a command of a script against the policy. As for a plain write, only the voters'
+    /// disks can refuse it.
     pub(super) fn admit(&self, command: &Command) -> Result<(), Reply> {
-        admit_explained(&self.policy, command, || self.space_error.clone())
+        let space_error = || self.space_error.clone();
+        if self.policy.own_disk < DiskLevel::BelowReserve || !self.voters_have_room() {
+            return admit_explained(&self.policy, command, space_error);
+        }
+        let mut policy = self.policy;
+        policy.disk = DiskRoom::Enough;
+        admit_explained(&policy, command, space_error)
+    }
+
+    fn voters_have_room(&self) -> bool {
+        self.policy.voters_disk < DiskLevel::BelowReserve
     }
 
     /// The refusal of a write while the policy lacks space.
@@ -44,9 +55,16 @@ impl Leader {
         at: (JobId, usize),
         commands: impl IntoIterator<Item = &'c Command>,
     ) -> Admission {
-        if self.policy.disk == DiskRoom::Enough || !commands.into_iter().any(adds_data) {
+        // Where the voters lack room, the commands of a script are refused one by one.
+        let may_add = |it: &Command| {
+            adds_data(it)
+                || (self.voters_have_room()
+                    && it.spec.family == Family::Scripting
+                    && may_write_keys(it))
+        };
+        if self.policy.disk == DiskRoom::Enough || !commands.into_iter().any(may_add) {
             Admission::Evaluate
-        } else if self.policy.voters_disk >= DiskLevel::BelowReserve {
+        } else if !self.voters_have_room() {
             self.record_refusal(at, self.no_space())
         } else if self.policy.own_disk >= DiskLevel::BelowHalf {
             // The node is transferring its leadership to a voter with room.

@@ -14,7 +14,7 @@ use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::policy::{DiskLevel, FormatLevel};
 use std::sync::Arc;
 
 /// Once the replies to a batch take this much, its other commands are left for the next request.
@@ -43,6 +43,11 @@ impl Router {
         let assignment = routes.forwarding.assignments.get(&map, info.id, request.home);
         if !assignment.is_followed_by(peer, (routes, &map), info) {
             return Err(unavailable("its writes do not reach this cluster"));
+        }
+        // The syncer then asks another node. If the voters are full too, the client gets that error.
+        if self.is_disk_full() && routes.policy(&map, info.id).voters_disk < DiskLevel::BelowReserve
+        {
+            return Err(unavailable("the disk of one of its nodes is nearly full"));
         }
         let scope = scope::namespaces_for_peer(&map, info.id, &request.steps);
         let namespaces = scope.clone().unwrap_or_else(|_| vec![info.id]);

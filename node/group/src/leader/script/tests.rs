@@ -10,7 +10,7 @@ use flotilla_protocol::acl::User;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Digest, FunctionInfo, Library, ScriptFlags};
-use flotilla_topology::policy::DiskRoom;
+use flotilla_topology::policy::{DiskLevel, DiskRoom};
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -188,6 +188,19 @@ fn inner_commands_obey_the_policy_and_the_flags() {
     assert_eq!(eval(&mut solo, "return redis.call('llen', 'from')", "0"), ":1");
     solo.leader.policy.scripts = false;
     assert!(eval(&mut solo, "return 1", "0").contains("scripts are turned off"));
+}
+
+#[test]
+fn only_the_disks_of_the_voters_refuse_a_script() {
+    let (mut solo, write) = (Solo::new(false), "return redis.call('incr', 'n')");
+    solo.leader.policy.set_disks(DiskLevel::BelowReserve, DiskLevel::AboveReserve);
+    assert_eq!(eval(&mut solo, write, "0"), ":1");
+    solo.leader.policy.set_disks(DiskLevel::BelowHalf, DiskLevel::AboveReserve);
+    let left = outcomes(&mut solo, vec![with_text("EVAL", write, "0")]);
+    assert!(matches!(left[..], [Outcome::NotApplied { .. }]), "{left:?}");
+    solo.leader.policy.set_disks(DiskLevel::BelowHalf, DiskLevel::BelowReserve);
+    assert!(eval(&mut solo, write, "0").contains("the disk is nearly full"));
+    assert_eq!(eval(&mut solo, "return redis.call('del', 'n')", "0"), ":1");
 }
 
 #[test]
