@@ -52,6 +52,10 @@ def echo(job):
 if __name__ == "__main__":
     command = [sys.executable, "-m", "celery", "--app", "forwarding_celery", "worker"]
     command += ["--concurrency", "1", "--hostname", REGION, "--queues", f"{REGION},shared"]
+    if REGION == "east":
+        # The test kills this worker's server. Celery 5.7's default pool can then hang, also with
+        # Redis: a reconnect discards the half-read message of a child that failed meanwhile.
+        command += ["--pool", "threads"]
     worker = subprocess.Popen(command)
     for queue in itertools.cycle(os.environ["QUEUES"].split(",")):
         # Without broker_channel_error_retry, an error reply to a fetch stops the worker.
