@@ -8,7 +8,7 @@ mod history;
 mod in_place;
 mod s3;
 mod s3_faults;
-mod sources;
+pub mod sources;
 
 use crate::harness::{Demo, LEVEL_UNKNOWN, busy, flotilla, json, path, refused, select, send};
 use data::{Writers, contents, fill_every_type};

@@ -7,17 +7,11 @@ use crate::harness::{
 use crate::tools::backup::archive::{caught_up, follow};
 use crate::tools::backup::data::{assert_same, contents};
 use crate::tools::backup::export::Export;
+use crate::tools::backup::sources::logs;
 use std::path::Path;
 
 const DEMO: [&str; 6] = ["--datacenters", "east", "--nodes", "1", "--partitions", "1"];
 const SPLIT: [&str; 5] = ["namespace", "split", "default", "--partitions", "2"];
-
-fn await_log(process: &Process, words: &str) {
-    eventually(words, || {
-        let log = process.output();
-        ensure(log.contains(words), log)
-    });
-}
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
@@ -54,7 +48,7 @@ fn followers_of_the_fourth_release_are_reported_and_continue_without_a_gap_once_
         demo.archive_status_shows(&format!("`flotilla {command} --follow` and upgrade it"), 1);
         // A restart does not help. It saves the 30 s until the next warning.
         process.restart();
-        await_log(process, "a format version that this release knows");
+        logs(process, "a format version that this release knows");
     }
     eventually("the plan of a split is refused", || {
         let output = demo.tool(&SPLIT);
@@ -67,7 +61,7 @@ fn followers_of_the_fourth_release_are_reported_and_continue_without_a_gap_once_
     let mut archiver = follow(&archive, &source);
     let unsplit = write("SET mark 3");
     demo.does_when_possible(&[&SPLIT[..], &["--yes"]].concat());
-    await_log(&old_exporter, "a snapshot is complete groups=2");
+    logs(&old_exporter, "a snapshot is complete groups=2");
     demo.status_says("its old groups are kept for export");
     let after = write("SET mark 4; DEL b");
     assert!(old_exporter.terminate().success(), "{}", old_exporter.output());

@@ -21,7 +21,8 @@ pub(super) fn exits_with(process: &mut Process, why: &str) {
     assert!(ended.code() == Some(1) && process.output().contains(why), "{}", process.output());
 }
 
-fn logs(process: &Process, text: &str) {
+/// Waits until a process has logged this text.
+pub fn logs(process: &Process, text: &str) {
     eventually(text, || {
         process.output().contains(text).then_some(()).ok_or_else(|| process.output())
     });
