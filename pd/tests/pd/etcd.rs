@@ -49,6 +49,9 @@ fn etcd_cluster(members: usize) -> Vec<Etcd> {
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
             .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--initial-cluster", &all.join(",")])
+            // The default from etcd 3.5 on. Without it, each campaign of a lagging member resets
+            // the election timer of the member that could win.
+            .arg("--pre-vote")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -196,6 +199,22 @@ async fn it_waits_for_an_etcd_that_comes_back() {
     pd.shutdown().await;
 }
 
+/// Waits until each member answers a linearizable read, for which it must have applied the log.
+async fn until_caught_up(endpoints: &[String]) {
+    for endpoint in endpoints {
+        let serves = async || {
+            let mut member = etcd_client::Client::connect([endpoint], None).await?;
+            member.get("any", None).await
+        };
+        within("each member serves", async {
+            while serves().await.is_err() {
+                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            }
+        })
+        .await;
+    }
+}
+
 /// The member that PD uses is frozen, and after it has returned another one is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
@@ -213,18 +232,7 @@ async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
     };
     let first = term().await.expect("a leader key");
     // Two members are enough to elect PD, so the third may not have started yet.
-    for endpoint in &endpoints {
-        let serves = async || {
-            let mut member = etcd_client::Client::connect([endpoint], None).await?;
-            member.get("any", None).await
-        };
-        within("each member serves", async {
-            while serves().await.is_err() {
-                tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-            }
-        })
-        .await;
-    }
+    until_caught_up(&endpoints).await;
     let mut created = 0;
     let mut create_six = async || {
         for _ in 0..6 {
@@ -242,6 +250,8 @@ async fn the_loss_of_one_etcd_member_costs_neither_the_lead_nor_a_call() {
     signal("-STOP");
     create_six().await;
     signal("-CONT");
+    // A member that lags cannot be elected, so an earlier kill would be a second fault.
+    until_caught_up(&endpoints).await;
     members[1].process.kill().unwrap();
     create_six().await;
     assert_eq!(term().await, Some(first), "PD lost its lead");
