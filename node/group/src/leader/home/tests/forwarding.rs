@@ -1,10 +1,12 @@
 //! What a forwarding port needs from groups that are not open.
 
 use super::*;
+use crate::messages::recorded::{Recording, ReplyAddress, unrecordable};
 use crate::messages::script::{require_open_home, unwrap_script_error};
 use crate::messages::transaction::Transaction;
 use crate::sync::{cursor, reconcile};
 use bytes::Bytes;
+use flotilla_topology::slot::Slot;
 
 fn forwarded(name: &str, body: &str) -> Command {
     let mut call = seal_unrestricted(command(&format!("{name} {body} 1 k")));
@@ -191,4 +193,22 @@ fn from_level_5_a_standby_keeps_its_earlier_writes_while_the_former_home_returns
         solo.hear(3, &statement(3, 3));
         assert!(!solo.has_earlier_writes(3, 3), "each assignment is checked again");
     }
+}
+
+#[test]
+fn a_write_is_recorded_only_under_the_assignment_that_it_was_sent_for() {
+    let sent_for = |epoch| Recording {
+        address: ReplyAddress { cluster: ClusterId(2), slot: Slot(3), id: 4 },
+        home: statement(epoch, 1).home,
+        is_command: true,
+    };
+    let mut solo = Solo::strict();
+    assert_eq!(solo.leader.refuse_recording(&sent_for(1)), None);
+    // The home has been elsewhere, where the write may have been sent again.
+    solo.assign(3, 1);
+    solo.hear(2, &statement(3, 1));
+    assert!(show(&solo.leader.refuse_recording(&sent_for(1)).unwrap()).starts_with("-TRYAGAIN"));
+    assert_eq!(solo.leader.refuse_recording(&sent_for(3)), None);
+    solo.leader.policy.shipped_level = FormatLevel::FOUR;
+    assert_eq!(solo.leader.refuse_recording(&sent_for(3)), Some(unrecordable()));
 }

@@ -3,8 +3,10 @@
 use super::*;
 use crate::leader::tests::new_leader;
 use crate::leader::{Leader, LeaderClock, Work};
+use crate::messages::recorded::gap;
 use crate::proposer::EntryOutcome;
 use crate::sync::full::merge_id::merge_id;
+use crate::testing::{Solo, remote_batch};
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::Overlay;
 use flotilla_topology::ids::{ClusterId, Incarnation};
@@ -108,4 +110,24 @@ fn a_full_sync_from_a_dropped_group_ends_when_a_new_one_has_its_slots() {
     assert!(!goes_on(7, 1));
     assert!(goes_on(7, 2), "another one of the same namespace");
     assert!(goes_on(5, 1) && goes_on(6, 1));
+}
+
+/// Without the mark, a forwarded write that arrived in a full sync would be sent again.
+#[test]
+fn a_full_sync_marks_a_gap_in_the_recorded_replies_of_a_namespace_with_a_home() {
+    for has_home in [false, true] {
+        let [mut standby, mut home] = Solo::pair();
+        standby.leader.policy.has_home = has_home;
+        home.line("SET k v");
+        let shipped = remote_batch(0, &home.shipped(home.log.last().unwrap()));
+        let effects = shipped.effects.into_iter().map(|effect| effect.body).collect();
+        let chunk = StateStep::Chunk { origin: THERE, group: GROUP, effects };
+        for step in [StateStep::Open(cut(GROUP, SlotRange::ALL)), chunk] {
+            let request = StateRequest { target: GROUP, id: 1, step };
+            standby.submit(Work::State { request, answer: oneshot::channel().0 });
+            standby.land();
+        }
+        assert_eq!(standby.log.len(), 2);
+        assert_eq!(standby.log[1].ops.contains(&RowOp::Message(gap())), has_home);
+    }
 }
