@@ -120,6 +120,7 @@ impl State {
             }
             self.durable_mut().meta.format = FORMAT;
             self.live.levels.clear();
+            self.live.level_raised_ms = Some(self.live.now_ms);
         }
     }
 

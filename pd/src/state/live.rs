@@ -116,6 +116,8 @@ pub(super) struct Live {
     pub reports: Reports,
     /// The format levels that members have reported.
     pub levels: super::levels::Reported,
+    /// When this PD leader raised the cluster's format level.
+    pub level_raised_ms: Option<u64>,
     /// Nodes that cannot reach each other.
     pub cuts: Cuts,
     /// Replicas that have stopped for lack of disk space.

@@ -5,6 +5,10 @@ use crate::state::State;
 use flotilla_topology::api::{ArchiveStatus, NodeReport, RESTORE_PROBLEM_PREFIX};
 use std::collections::BTreeSet;
 
+/// Until an idle group has an entry of a new format level: an archiver moves its hold every 10 s.
+/// The rest is for the map to reach the node, and for the age of its report.
+const FIRST_ENTRY_SECONDS: f64 = 15.0;
+
 impl State {
     fn node_reports(&self) -> impl Iterator<Item = &NodeReport> {
         self.live.shown.nodes.iter().filter_map(|name| self.report_of(name))
@@ -26,12 +30,31 @@ impl State {
     /// drop, and release the log that it has not read. Reports name neither an archive's release
     /// nor its namespaces, so every late one counts. An exporter keeps its hold and loses nothing.
     pub(in crate::state) fn late_archive_refusal(&self) -> Option<String> {
-        let late = self.archives().into_iter().find(|it| !it.export && is_late(it))?;
+        let cause = |it: &ArchiveStatus| match is_late(it) {
+            true => problem(it),
+            false => self.behind_level_rise(it),
+        };
+        let cause = self.archives().iter().filter(|it| !it.export).find_map(cause)?;
         Some(format!(
-            "{}; with --force the split goes ahead, and a running archiver of an earlier release \
-             loses the writes that it has not read",
-            problem(&late)?
+            "{cause}; with --force the split goes ahead, and a running archiver of an earlier \
+             release loses the writes that it has not read"
         ))
+    }
+
+    /// An archiver has shown that it reads a new level once it is past the latest time at which it
+    /// could have stalled. That includes one `--interval`, which is at most half of `--max-lag`.
+    fn behind_level_rise(&self, archive: &ArchiveStatus) -> Option<String> {
+        let since_ms = self.live.now_ms.saturating_sub(self.live.level_raised_ms?);
+        let read_seconds = since_ms as f64 / 1e3 - archive.lag_seconds;
+        let missing = FIRST_ENTRY_SECONDS + archive.lag_max_seconds / 2.0 - read_seconds;
+        (missing > 0.0).then(|| {
+            format!(
+                "the format level has just risen, and {} may not follow it: upgrade its `flotilla \
+                 backup --follow` if it is older than the cluster, and try again in about {} s",
+                named(archive),
+                missing.ceil()
+            )
+        })
     }
 
     pub(in crate::state) fn restore_problems(&self, lines: &mut Vec<String>) {

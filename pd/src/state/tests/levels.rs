@@ -19,11 +19,15 @@ impl World {
     fn upgraded_from(level: FormatLevel) -> World {
         let mut world = east();
         world.register_syncer("s1");
-        let mut meta: Meta = serde_json::from_slice(&world.records["meta"]).unwrap();
-        meta.format = u32::from(level.0);
-        world.records.insert("meta".into(), serde_json::to_vec(&meta).unwrap());
-        world.restart();
+        world.restart_with_store_at(level);
         world
+    }
+
+    pub(super) fn restart_with_store_at(&mut self, level: FormatLevel) {
+        let mut meta: Meta = serde_json::from_slice(&self.records["meta"]).unwrap();
+        meta.format = u32::from(level.0);
+        self.records.insert("meta".into(), serde_json::to_vec(&meta).unwrap());
+        self.restart();
     }
 
     fn ask_at(&mut self, level: FormatLevel, request: PdRequest) -> PdResponse {

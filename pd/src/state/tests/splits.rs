@@ -265,6 +265,21 @@ fn a_late_archive_refuses_the_start_and_the_pause_unless_forced() {
 }
 
 #[test]
+fn an_archive_that_stalls_when_the_level_rises_refuses_a_split_before_it_is_late() {
+    let start_with_lag = |world: &mut World, lag_seconds| {
+        let archive = ArchiveStatus { lag_seconds, lag_max_seconds: 120.0, ..Default::default() };
+        report(world, |_, report| report.archives.push(archive.clone()));
+        start(world, 4)
+    };
+    let mut world = cluster(1);
+    world.restart_with_store_at(FormatLevel::FOUR);
+    assert!(start_with_lag(&mut world, 0.0).unwrap_err().contains("in about 75 s"));
+    world.pass(90_000, &["n1", "n2", "n3"], &[]);
+    assert!(start_with_lag(&mut world, 80.0).unwrap_err().contains("has just risen"));
+    assert_eq!(start_with_lag(&mut world, 10.0), Ok(true));
+}
+
+#[test]
 fn old_groups_stay_until_all_children_are_open_and_no_follower_holds_them() {
     for by_operator in [false, true] {
         let mut world = copying();

@@ -58,7 +58,7 @@ fn followers_of_the_fourth_release_are_reported_and_continue_without_a_gap_once_
 
     // The old exporter runs on through the split.
     assert!(old_archiver.terminate().success(), "{}", old_archiver.output());
-    let mut archiver = follow(&archive, &source);
+    let mut archiver = follow(&archive, &[&source[..], &["--max-lag", "10s"]].concat());
     let unsplit = write("SET mark 3");
     demo.does_when_possible(&[&SPLIT[..], &["--yes"]].concat());
     logs(&old_exporter, "a snapshot is complete groups=2");
