@@ -19,8 +19,12 @@ const FIRST_WORDS_MS: u64 = 1_500;
 
 impl State {
     /// Handles a caller that has seen a newer map than PD's. Only a node can halt PD: a syncer's
-    /// directory may be left over from before the cluster was recreated.
+    /// directory may be left over from before the cluster was restored or recreated.
     pub(super) fn hear_ahead(&mut self, who: &Identity, epoch: Epoch) -> Done {
+        if who.role == Role::Syncer && self.live.ahead.is_none() {
+            self.live.syncers_ahead.insert(who.name.clone(), self.live.now_ms);
+            return Done::Behind(syncer_ahead(&who.name));
+        }
         let ahead = Ahead { who: who.to_string(), epoch };
         let reason = self.what_to_do(&ahead);
         if who.role == Role::Node && self.live.ahead.is_none() {
@@ -65,6 +69,14 @@ impl State {
         self.live.now_ms.saturating_sub(self.live.began_ms) < FIRST_WORDS_MS
             && self.live.unheard.iter().any(unheard)
     }
+}
+
+/// The problem of a syncer whose map is newer than PD's, while no node has reported such a map.
+pub(super) fn syncer_ahead(name: &str) -> String {
+    format!(
+        "syncer `{name}` is refused because it has a newer map than PD: if the cluster was \
+         restored or recreated, stop the syncer, delete map.json in its `dir`, and start it again"
+    )
 }
 
 /// Whether a request changes nothing that is stored.

@@ -78,6 +78,9 @@ pub(super) struct SyncerLive {
     pub views: Arc<Vec<PeerView>>,
 }
 
+/// How long the status names a refused syncer after its last attempt to register.
+pub(super) const AHEAD_SHOWN_MS: u64 = 10_000;
+
 /// A process that has seen a newer map than PD's.
 #[derive(Debug, Clone)]
 pub(super) struct Ahead {
@@ -104,6 +107,8 @@ pub(super) struct Live {
     pub unheard: BTreeSet<String>,
     /// Evidence that the store is stale. Never cleared once set.
     pub ahead: Option<Ahead>,
+    /// When each syncer was last refused because its cached map is newer than PD's.
+    pub syncers_ahead: BTreeMap<String, u64>,
     /// By name.
     pub nodes: BTreeMap<String, NodeLive>,
     /// By name.
@@ -197,6 +202,7 @@ impl Live {
     /// Records that a syncer is alive.
     pub fn hear_syncer(&mut self, name: &str) -> &mut SyncerLive {
         let now_ms = self.now_ms;
+        self.syncers_ahead.remove(name);
         let returned = !self.shown.syncers.contains(name);
         let syncer = self.syncers.entry(name.to_owned()).or_insert_with(|| SyncerLive {
             heard_ms: now_ms,
@@ -224,6 +230,7 @@ impl Live {
 
     /// Marks members as down that have been silent for too long.
     pub fn notice_silence(&mut self) {
+        self.syncers_ahead.retain(|_, refused_ms| self.now_ms < *refused_ms + AHEAD_SHOWN_MS);
         let (mut gone_nodes, mut gone_syncers) = (Vec::new(), Vec::new());
         let now_ms = self.now_ms;
         let silent = |heard_ms: u64, max_ms| now_ms.saturating_sub(heard_ms) > max_ms;

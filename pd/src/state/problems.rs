@@ -187,8 +187,10 @@ impl State {
                 record.info.datacenter, record.info.addresses.rpc
             ));
         }
+        let refused = &self.live.syncers_ahead;
+        lines.extend(refused.keys().map(|name| super::behind::syncer_ahead(name)));
         for (name, record) in &self.durable.syncers {
-            if self.live.shown.syncers.contains(name) {
+            if self.live.shown.syncers.contains(name) || refused.contains_key(name) {
                 continue;
             }
             let seconds = self.live.syncers.get(name).map_or(0, |s| silent_s(s.heard_ms));

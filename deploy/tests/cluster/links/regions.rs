@@ -412,7 +412,7 @@ fn a_token_from_a_lost_history_or_another_deployment_is_never_accepted() {
 
     // East is restored from a copy that has all that west has, so the link notices nothing.
     let data = Path::new(&demo.state).with_file_name("demo/data");
-    let dirs = ["nodes", "pd"].map(|kind| data.join(demo.name_of("east", kind, 0)));
+    let dirs = ["nodes", "pd", "syncers"].map(|kind| data.join(demo.name_of("east", kind, 0)));
     demo.pause_east_to_west();
     demo.ctl(&["kill", "east"]);
     for dir in &dirs {

@@ -100,6 +100,29 @@ fn a_restored_cluster_with_a_longer_log_brings_no_deleted_key_back() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_syncer_that_outlives_a_wipe_returns_by_the_advice_of_the_status() {
+    let _machine = light();
+    let demo = small("east,west");
+    demo.redis("west", 0).call(&["SET", "before", "v"]);
+    demo.verify_equal();
+    let (syncer, others): (Vec<_>, Vec<_>) =
+        demo.kill_west().into_iter().partition(|dir| dir.ends_with("west-syncer"));
+    others.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    let mut west = demo.restart_west();
+
+    demo.status_says("stop the syncer, delete map.json in its `dir`, and start it again");
+    demo.ctl(&["kill", "west-syncer"]);
+    std::fs::remove_file(syncer[0].join("map.json")).unwrap();
+    demo.ctl(&["restart", "west-syncer"]);
+    demo.west_has_diverged();
+    demo.rejoin_west();
+    west.becomes(&["GET", "before"], "v");
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
 fn a_counter_adds_up_after_one_cluster_creates_its_namespace_again() {
     let _machine = light();
     let demo = small("east,west");

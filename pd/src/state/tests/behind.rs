@@ -1,5 +1,6 @@
 //! A PD that is started with an old copy of its store.
 
+use super::super::live::AHEAD_SHOWN_MS;
 use super::super::recover::recovered;
 use super::*;
 use flotilla_topology::api::LinkOp;
@@ -31,6 +32,22 @@ fn a_pd_that_is_behind_its_nodes_changes_nothing_and_says_what_to_do() {
     world.pass(SILENCE_MS + 500, &["n1", "n2"], &[]);
     assert_eq!(before, (world.records.clone(), world.state.map().epoch));
     assert_eq!(world.state.status().problems, [reason]);
+}
+
+#[test]
+fn a_syncer_with_a_newer_map_has_one_remedy_until_it_registers_or_stops() {
+    let (mut world, nodes) = (east(), ["n1", "n2", "n3"]);
+    world.register_syncer("s1");
+    world.pass(SILENCE_MS + 500, &nodes, &[]);
+    let Some(PdResponse::Behind { reason }) = ahead(&mut world, "syncer/s1", 90) else { panic!() };
+    assert!(reason.contains("delete map.json") && world.has_problem(&reason), "{reason}");
+    assert!(!world.has_problem("has sent no heartbeat"));
+    world.pass(AHEAD_SHOWN_MS, &nodes, &[]);
+    assert!(!world.has_problem(&reason) && world.has_problem("has sent no heartbeat"));
+
+    ahead(&mut world, "syncer/s1", 90);
+    world.register_syncer("s1");
+    assert!(!world.has_problem(&reason));
 }
 
 #[test]
