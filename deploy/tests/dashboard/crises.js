@@ -20,6 +20,17 @@ async function headline(page, level, pattern, command) {
   });
 }
 
+/** A remedy that changes within one level must not stay behind for screen readers. */
+async function announcesNewRemedy(page) {
+  await page.route("**/api/v1/overview*", async (route) => {
+    const response = await route.fetch();
+    const body = (await response.text()).replaceAll("flotilla failback", "flotilla other");
+    await route.fulfill({ response, body });
+  });
+  await shows(page.locator("#news"), /flotilla other/);
+  await page.unrouteAll({ behavior: "wait" });
+}
+
 test(async (open) => {
   const page = await open();
   await eventually(() => flotilla("namespace", "home", "0-15", "west"));
@@ -46,4 +57,5 @@ test(async (open) => {
 
   await demo("restart", "west");
   await headline(page, "warn", /^Only one copy .* Run flotilla failback --to west/, "failback");
+  await announcesNewRemedy(page);
 });

@@ -59,9 +59,13 @@ async function get(path, deadline = DEADLINE_MS) {
  */
 function showVerdict(level, sentence) {
   const verdict = byId("verdict");
-  // Screen readers announce a change of level, but not every change of a number.
-  if (verdict.dataset.level !== level) draw(byId("news"), [sentence.replaceAll("`", "")]);
+  // Screen readers announce a change of level or of remedy, but not every change of a number.
+  const commands = sentence.match(/`flotilla [^`]*`/g)?.join() ?? "";
+  if (verdict.dataset.level !== level || verdict.dataset.commands !== commands) {
+    draw(byId("news"), [sentence.replaceAll("`", "")]);
+  }
   verdict.dataset.level = level;
+  verdict.dataset.commands = commands;
   draw(byId("sentence"), marked(sentence));
 }
 
