@@ -4,7 +4,7 @@
 //! The large forms load 1 GB, or `FLOTILLA_REBUILD_SIZE`.
 
 use crate::harness::{
-    Demo, Redis, TIMEOUT, busy, copy, eventually, light, metric, output_text, signal,
+    Demo, Redis, TIMEOUT, busy, copy, ensure, eventually, light, metric, output_text, signal,
 };
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::resp::{Client, Value};
@@ -272,7 +272,13 @@ fn start_rebuild(scale: Scale) -> Demo {
 fn start_rebuild_in(demo: Demo, scale: Scale) -> Demo {
     // The log no longer starts at its first entry. Loading two replicas is cheaper than three.
     demo.redis(&demo.sender(), 0).becomes(&["SET", "first", "write"], "OK");
-    demo.does(&["namespace", "purge-log", "default"]);
+    // A replica purges only what it has applied, and the senders have just restarted.
+    eventually("every replica has purged its first entry", || {
+        let text = demo.does(&["namespace", "purge-log", "default", "--json"]);
+        let report: Json = serde_json::from_str(&text).unwrap();
+        let mut replicas = report["replicas"].as_array().unwrap().iter();
+        ensure(replicas.all(|it| it["after"].as_u64().unwrap() > 0), text)
+    });
     demo.ctl(&["kill", WIPED]);
     demo.ctl(&["wipe", WIPED]);
     demo.redis(&demo.sender(), 0).becomes(&["SET", "second", "write"], "OK");
