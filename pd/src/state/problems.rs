@@ -312,8 +312,10 @@ impl State {
             .map(|group| group.id)
             .collect();
         if !unserved.is_empty() && self.durable.present_peers().next().is_some() {
+            let is_refused = !self.live.syncers_ahead.is_empty();
+            let remedy = if is_refused { "repair the refused one" } else { "start one" };
             lines.push(format!(
-                "{} not served by any live syncer: start one; until then writes accumulate in the \
+                "{} not served by any live syncer: {remedy}; until then writes accumulate in the \
                  log",
                 count_groups(&unserved)
             ));

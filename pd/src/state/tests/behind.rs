@@ -41,7 +41,7 @@ fn a_syncer_with_a_newer_map_has_one_remedy_until_it_registers_or_stops() {
     world.pass(SILENCE_MS + 500, &nodes, &[]);
     let Some(PdResponse::Behind { reason }) = ahead(&mut world, "syncer/s1", 90) else { panic!() };
     assert!(reason.contains("delete map.json") && world.has_problem(&reason), "{reason}");
-    assert!(!world.has_problem("has sent no heartbeat"));
+    assert!(!world.has_problem("has sent no heartbeat") && !world.has_problem("start one"));
     world.pass(AHEAD_SHOWN_MS, &nodes, &[]);
     assert!(!world.has_problem(&reason) && world.has_problem("has sent no heartbeat"));
 
