@@ -405,7 +405,7 @@ impl<'a> Drill<'a> {
     }
 
     fn violated(&self, invariant: &'static str, what: String) {
-        self.log(format!("{invariant} is violated"));
+        self.log(format!("{invariant} is violated: {what}"));
         self.violations.borrow_mut().push(Violation { invariant, what });
     }
 }

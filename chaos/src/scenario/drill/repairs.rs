@@ -9,7 +9,8 @@
 //! * `advice_works`: after each approved stop, a wait for a write takes at most 25 s. If data was
 //!   lost, a restore of the checkpoint that status names brings all of it back.
 //!
-//! With `FLOTILLA_FLAW=IncompleteUnmarked`, seeds 1 and 2 must lose data, and get it back that way.
+//! With `FLOTILLA_FLAW=IncompleteUnmarked`, seed 2 must lose data, and get it back that way. In
+//! seed 1 east keeps what west lacks, because its return compares only changed keys.
 
 mod groups;
 mod nodes;

@@ -98,7 +98,7 @@ fn writes_survive_every_approved_stop_while_the_witness_is_down() {
 }
 
 /// Runs a seed in which no copy is marked incomplete. Only a checked build injects that bug.
-fn assert_loss_is_found_and_undone(seed: &str) {
+fn assert_fails_unmarked(seed: &str, findings: &[&str]) {
     let (_machine, dir) = (light(), tempfile::tempdir().unwrap());
     let mut command = Command::new(binary());
     command.args(["chaos", "--scenario", "drill", "--repairs", "--seed", seed, "--dir"]);
@@ -106,12 +106,7 @@ fn assert_loss_is_found_and_undone(seed: &str) {
     let output = command.output().unwrap();
     let text = output_text(&output);
     assert_eq!(output.status.code(), Some(1), "{text}");
-    // The drill has harmed only west.
-    for expected in [
-        "`default` of east lacks",
-        "east lacks the consumer group",
-        "the checkpoint has brought back every key and consumer group",
-    ] {
+    for expected in findings {
         assert!(text.contains(expected), "no {expected:?} in {text}");
     }
     assert!(!text.contains("serves is violated"), "{text}");
@@ -119,12 +114,20 @@ fn assert_loss_is_found_and_undone(seed: &str) {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_checkpoint_undoes_the_rewind_to_an_unmarked_repaired_copy() {
-    assert_loss_is_found_and_undone("1");
+fn status_reports_the_keys_that_an_unmarked_repaired_home_lacks() {
+    let findings =
+        ["an incomplete copy took over: `default` of west lacks", "`east` and `west` differ in"];
+    assert_fails_unmarked("1", &findings);
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_checkpoint_undoes_the_rewind_to_an_unmarked_empty_copy() {
-    assert_loss_is_found_and_undone("2");
+    // The drill has harmed only west.
+    let findings = [
+        "`default` of east lacks",
+        "east lacks the consumer group",
+        "the checkpoint has brought back every key and consumer group",
+    ];
+    assert_fails_unmarked("2", &findings);
 }
