@@ -216,6 +216,12 @@ impl Disk {
                 interval = WATCH_INTERVAL_SCARCE;
                 if std::mem::replace(&mut errors, keeper.engine.background_errors()) < errors {
                     recovers_until = Instant::now() + RECOVERY_TIME;
+                    let engine = keeper.engine.clone();
+                    tokio::task::spawn_blocking(move || {
+                        if let Err(error) = engine.pause_compactions() {
+                            tracing::debug!(%error, "cannot store the pause of compactions");
+                        }
+                    });
                 }
             }
             let recovers = Instant::now() < recovers_until;

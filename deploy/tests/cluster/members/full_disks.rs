@@ -1,10 +1,15 @@
 //! Full disks stop growth, but no node, no read and no delete. A reserve that is larger than the
 //! disk stands in for a full one, except in the slow tests.
 
-use crate::harness::{Demo, Node, Redis, Server, busy, eventually, free_ports, light, metric};
+use crate::harness::{
+    Demo, Node, Redis, Server, busy, eventually, free_ports, light, metric, noise,
+};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::workload::text;
+use flotilla_engine::rocks::{DiskSpace, Engine};
+use flotilla_engine::tuning::EngineConfig;
 use std::path::Path;
+use std::time::Instant;
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
 const FULL: &str = "the disk is nearly full";
@@ -142,4 +147,34 @@ fn a_node_outlasts_a_program_that_takes_every_freed_block() {
         assert_eq!(redis.call(&["GET", &number.to_string()]), value(number));
     }
     assert!(node.process.terminate().success());
+}
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_store_flushes_again_after_a_compaction_that_does_not_fit() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(&temp.path().join("disk"), 256 << 20).unwrap();
+    let engine = Engine::open(disk.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
+    let add_file = |engine: &Engine, key: u8| {
+        let mut batch = rocksdb::WriteBatch::default();
+        batch.put_cf(engine.data(), [], "makes the files overlap");
+        batch.put_cf(engine.data(), [key], noise(1 << 20));
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+    };
+    engine.wait_for_space(true);
+    engine.pause_compactions().unwrap();
+    (0..40).for_each(|key| add_file(&engine, key));
+
+    disk.squeeze(16 << 20).unwrap();
+    engine.reclaim(DiskSpace { free_bytes: u64::MAX, is_full: false }, Instant::now()).unwrap();
+    eventually("the compaction fails and deletes its output", || {
+        let (errors, free) = (engine.background_errors(), disk.free().unwrap());
+        (errors > 0 && free > 8 << 20).then_some(()).ok_or(format!("{errors} errors, {free} free"))
+    });
+    engine.pause_compactions().unwrap();
+    let writer = std::thread::spawn(move || (40..44).for_each(|key| add_file(&engine, key)));
+    eventually("the flushes end", || writer.is_finished().then_some(()).ok_or(String::new()));
+    writer.join().unwrap();
 }

@@ -129,6 +129,8 @@ pub struct Engine {
     disk_scarce: AtomicBool,
     /// See [`Engine::wait_for_space`].
     waits_for_space: AtomicBool,
+    /// See [`Engine::pause_compactions`]. The lock is held while RocksDB's option changes.
+    compactions_paused: Mutex<bool>,
     reclaimer: Reclaimer,
     ingestion: Ingestion,
 }
@@ -175,6 +177,7 @@ impl Engine {
             next_tablet,
             disk_scarce,
             waits_for_space: AtomicBool::new(false),
+            compactions_paused: Mutex::new(false),
             reclaimer: Reclaimer::default(),
             ingestion,
         });
@@ -317,7 +320,10 @@ impl Engine {
         self.settle_from(0)?;
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.with_space(|| Ok(self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?))
+        self.with_space(|| match self.write_refusal() {
+            Some(refusal) => Err(refusal),
+            None => Ok(self.db.flush_cfs_opt(&[self.data(), self.meta()], &options)?),
+        })
     }
 
     /// Cancels running compactions and waits until they stop. Process exit would otherwise wait for

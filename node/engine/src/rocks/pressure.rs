@@ -67,11 +67,11 @@ impl Engine {
         Ok(())
     }
 
-    fn file_bytes(&self) -> u64 {
+    pub(super) fn file_bytes(&self) -> u64 {
         self.property("rocksdb.live-sst-files-size")
     }
 
-    fn set_options(&self, named: &[(&str, String)]) -> Result<(), EngineError> {
+    pub(super) fn set_options(&self, named: &[(&str, String)]) -> Result<(), EngineError> {
         let options: Vec<_> = named.iter().map(|(name, value)| (*name, value.as_str())).collect();
         Ok(self.db.set_options_cf(self.data(), &options)?)
     }

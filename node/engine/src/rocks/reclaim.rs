@@ -309,6 +309,7 @@ impl Engine {
         disk: DiskSpace,
         now: Instant,
     ) -> Result<(), EngineError> {
+        self.resume_compactions_that_fit(disk)?;
         self.settle_garbage(progress, now)?;
         self.delete_dropped_files()?;
         self.follow_horizons(&mut progress.expired)?;
@@ -407,7 +408,7 @@ impl Engine {
         Ok(())
     }
 
-    fn files(&self) -> Result<Vec<File>, EngineError> {
+    pub(super) fn files(&self) -> Result<Vec<File>, EngineError> {
         let files = self.db.live_files()?.into_iter();
         let files = files.filter(|file| file.column_family_name == DATA).map(|file| File {
             first: file.start_key.unwrap_or_default(),
@@ -422,7 +423,10 @@ impl Engine {
     /// Flushes and compacts a range down to the last level, and returns whether that worked. A
     /// failure becomes RocksDB's background error, as for any other compaction.
     fn compact(&self, range: &Range<Vec<u8>>) -> bool {
-        let (errors, was_refused) = (self.background_errors(), self.write_refusal().is_some());
+        let errors = self.background_errors();
+        if self.write_refusal().is_some() {
+            return false;
+        }
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // A file of tombstones can reach the last level by a move, which drops nothing.
@@ -431,7 +435,7 @@ impl Engine {
         self.db.compact_range_cf_opt(self.data(), Some(&range.start), Some(&range.end), &options);
         self.reclaimer.compacting.store(false, Ordering::Relaxed);
         metrics::counter!("flotilla_storage_reclaim_compactions_total").increment(1);
-        !was_refused && self.background_errors() == errors
+        self.background_errors() == errors
     }
 
     /// Deletes the files that lie within dropped tablets, which takes no free space. Files that a
