@@ -67,7 +67,10 @@ impl Engine {
     /// again. Blocks.
     pub fn pause_compactions(&self) -> Result<(), EngineError> {
         let mut paused = self.compactions_paused.lock();
-        *paused = true; // first, because RocksDB applies an option even if it cannot store it
+        // First, because RocksDB applies an option even if it cannot store it.
+        if !std::mem::replace(&mut *paused, true) {
+            tracing::warn!("compactions pause until they fit on the disk");
+        }
         self.set_options(&[(PAUSE_OPTION, true.to_string())])
     }
 
@@ -76,6 +79,7 @@ impl Engine {
         if *paused && (!disk.is_full || self.largest_compaction_bytes()? <= disk.free_bytes) {
             self.set_options(&[(PAUSE_OPTION, false.to_string())])?;
             *paused = false;
+            tracing::info!("compactions resume");
         }
         Ok(())
     }

@@ -333,7 +333,11 @@ impl Engine {
         let needed = plan.space_needed(COMPACTION_BUFFERS * self.write_buffer_bytes() as u64);
         if disk.free_bytes < needed {
             // Running out of space would stop RocksDB. A later plan may need less.
-            tracing::debug!(needed, free = disk.free_bytes, "no room to compact deleted data");
+            tracing::warn!(
+                needed,
+                free = disk.free_bytes,
+                "no room to compact deleted data: delete more keys, or other files on the disk"
+            );
             progress.allowance_bytes += plan.unpaid_bytes;
             progress.plan = None;
             return Ok(());
