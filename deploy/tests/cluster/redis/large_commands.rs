@@ -157,6 +157,9 @@ fn a_million_members_are_trimmed_and_renamed_beside_other_writes_and_across_a_ki
             while !large.is_finished() && installed() == before {
                 std::thread::sleep(Duration::from_millis(20));
             }
+            // A piece is counted before the commit is answered, and a kill in between makes the
+            // outcome unknown. This write follows the commit in the same log.
+            assert_eq!(call(&survivor, "SET {z}other v"), "OK");
             assert!(!large.is_finished(), "{line} has ended before the kill");
             demo.ctl(&["kill", &name]);
             assert_eq!(large.join().unwrap(), reply);
