@@ -13,7 +13,7 @@
 use super::durable::{Durable, FORMAT};
 use super::links::PeerRecord;
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::PdRequest;
+use flotilla_topology::api::{PdRequest, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Role};
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
@@ -164,15 +164,48 @@ impl State {
                 named.join(", ")
             ));
         }
-        let levels = self.durable.peer_levels();
-        for peer in self.durable.counting_peers() {
-            if let Some(theirs) = levels.get(&peer.id).filter(|theirs| **theirs < level) {
+        for (PeerCluster { name, standing, .. }, theirs) in self.older_peers() {
+            match standing {
+                Standing::Live => lines.push(format!(
+                    "cluster `{name}` is at format level {theirs}: upgrade it; until then synced \
+                     namespaces refuse writes that it could not read"
+                )),
+                Standing::Fenced => lines.push(format!(
+                    "cluster `{name}` was last seen at format level {theirs}: upgrade it before it \
+                     returns, or it may be unable to read what is written meanwhile"
+                )),
+                Standing::Returning => {}
+            }
+        }
+        for (id, name) in &self.settings.voters.witnesses {
+            if let Some(theirs) = self.voter.level_of(*id).filter(|theirs| *theirs < level) {
                 lines.push(format!(
-                    "cluster `{}` is at format level {theirs}: upgrade it; until then synced \
-                     namespaces refuse writes that it could not read",
+                    "witness `{name}` is at format level {theirs}: upgrade it; until then automatic \
+                     homes refuse splits and the options of later levels"
+                ));
+            }
+        }
+    }
+
+    /// A fenced peer does not limit the formats that are written. The link names that cause too,
+    /// but only between its attempts at the full sync.
+    pub(super) fn older_return_problems(&self, lines: &mut Vec<String>) {
+        for (peer, theirs) in self.older_peers() {
+            if peer.standing == Standing::Returning {
+                lines.push(format!(
+                    "cluster `{}` is returning at format level {theirs}: upgrade every member of \
+                     it; its full sync cannot finish if values of a later level were written while \
+                     it was fenced",
                     peer.name
                 ));
             }
         }
+    }
+
+    /// The peers below this cluster's level, each with its own.
+    fn older_peers(&self) -> impl Iterator<Item = (&PeerCluster, FormatLevel)> {
+        let present = self.durable.peers.values().filter(|record| record.gone.is_none());
+        let known = present.filter_map(|record| Some((&record.peer, record.level?)));
+        known.filter(|(_, theirs)| *theirs < self.durable.level())
     }
 }

@@ -6,7 +6,7 @@ use super::durable::{Durable, NodeRecord, SyncerRecord};
 use super::speakers::taken;
 use super::{Done, NODES_MAX, Refusal, SYNCERS_MAX, State, refuse};
 use flotilla_topology::api::{LinkStatus, NodeInfo, PeerView, ReplicaStatus, SyncerInfo};
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::runway::Growth;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +24,16 @@ const LINKS_MAX: usize = 16_384;
 const VIEWS_MAX: usize = 65_536;
 
 impl State {
+    /// The command that removes a member, in backticks. The members on one host often share a name.
+    pub(super) fn how_to_remove(&self, role: Role, name: &str) -> String {
+        let is_ambiguous = (role != Role::Node && self.durable.nodes.contains_key(name))
+            || (role != Role::Syncer && self.durable.syncers.contains_key(name));
+        match is_ambiguous {
+            true => format!("`flotilla member remove {name} --role {}`", role.as_str()),
+            false => format!("`flotilla member remove {name}`"),
+        }
+    }
+
     pub(super) fn register_node(
         &mut self,
         process: u64,

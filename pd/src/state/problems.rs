@@ -5,7 +5,7 @@
 use super::State;
 use super::durable::GroupRecord;
 use flotilla_topology::api::{LinkState, OperationKind, Standing};
-use flotilla_topology::ids::{ClusterId, GroupId};
+use flotilla_topology::ids::{ClusterId, GroupId, Role};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
@@ -47,6 +47,7 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
     (Topic::Local, State::script_problems),
+    (Topic::Data, State::older_return_problems),
     (Topic::Local, State::archive_problems),
     (Topic::Data, State::restore_problems),
     (Topic::Local, State::replacement_problems),
@@ -172,7 +173,10 @@ impl State {
                     format!("if it is permanently lost, run `flotilla member replace {name}`")
                 }
                 (false, 0) => {
-                    format!("if it is permanently lost, run `flotilla member remove {name}`")
+                    format!(
+                        "if it is permanently lost, run {}",
+                        self.how_to_remove(Role::Node, name)
+                    )
                 }
                 (false, count) => {
                     format!(
@@ -196,8 +200,9 @@ impl State {
             let seconds = self.live.syncers.get(name).map_or(0, |s| silent_s(s.heard_ms));
             lines.push(format!(
                 "syncer `{name}` in datacenter `{}` has sent no heartbeat for {seconds} s: start \
-                 it; if it is permanently lost, run `flotilla member remove {name}`",
-                record.info.datacenter
+                 it, or check its log; if it is permanently lost, run {}",
+                record.info.datacenter,
+                self.how_to_remove(Role::Syncer, name)
             ));
         }
     }

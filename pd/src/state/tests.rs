@@ -535,6 +535,10 @@ fn members_leave_only_when_nothing_is_left_of_them() {
     world.register_syncer("s1");
     world.pass(SILENCE_MS, &["n2", "n3"], &[]);
     assert_problem(&world, "`flotilla member remove s1`");
+    world.register_syncer("n1");
+    world.pass(SILENCE_MS, &["n2", "n3"], &[]);
+    assert_problem(&world, "`flotilla member remove n1 --role node`");
+    assert_problem(&world, "`flotilla member remove n1 --role syncer`");
     assert_eq!(world.ask(remove("n1")), PdResponse::Done);
     assert_eq!(world.ask(remove("n1")), PdResponse::Done);
     assert_eq!(world.state.map().nodes.len(), 2);

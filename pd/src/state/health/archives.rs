@@ -104,7 +104,13 @@ fn problem(archive: &ArchiveStatus) -> Option<String> {
         ));
     }
     let has_gap = archive.needs_base && archive.gaps > 0;
-    has_gap.then(|| format!("{} has a gap: {remedy}", named(archive)))
+    has_gap.then(|| {
+        format!(
+            "{} has a gap: {remedy}; upgrade its `flotilla {command} --follow` if that is older \
+             than the cluster",
+            named(archive)
+        )
+    })
 }
 
 #[cfg(test)]

@@ -72,9 +72,9 @@ impl State {
         for name in self.pds().filter(|name| !self.is_pd_alive(name)) {
             lines.push(format!(
                 "standby PD `{name}` has sent no heartbeat for {} s: start it, or check that it \
-                 reaches etcd and the leading PD; if it is permanently lost, run \
-                 `flotilla member remove {name}`",
-                self.pd_silent_ms(name) / 1000
+                 reaches etcd and the leading PD; if it is permanently lost, run {}",
+                self.pd_silent_ms(name) / 1000,
+                self.how_to_remove(Role::Pd, name)
             ));
         }
     }

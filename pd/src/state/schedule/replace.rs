@@ -16,7 +16,7 @@
 use crate::state::durable::{CHANGES_MAX, GroupRecord};
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{Placement, ReplicaInfo, ReplicaStatus};
-use flotilla_topology::ids::{Epoch, GroupId, ReplicaId};
+use flotilla_topology::ids::{Epoch, GroupId, ReplicaId, Role};
 use flotilla_topology::placement::{CannotPlace, Host, NoRoom, add_voter};
 use std::collections::BTreeMap;
 
@@ -79,7 +79,8 @@ impl State {
             self.check_no_foreign_replicas()?;
             all.truncate(REPLACED_PER_STEP);
         }
-        let mut lines = what_it_means((name, self.former_on(name)), &all, &left);
+        let remove = self.how_to_remove(Role::Node, name);
+        let mut lines = what_it_means((name, self.former_on(name)), &all, &left, &remove);
         lines.extend(self.disk_warning(&all));
         if !dry_run && !all.is_empty() {
             self.replace(name, all);
@@ -318,6 +319,7 @@ fn what_it_means(
     (name, former): (&str, usize),
     all: &[Replacement],
     left: &[String],
+    remove: &str,
 ) -> Vec<String> {
     let mut given: BTreeMap<&str, usize> = BTreeMap::new();
     for one in all {
@@ -332,17 +334,15 @@ fn what_it_means(
         ));
     }
     lines.push(match (all.is_empty(), former) {
-        (true, 0) => format!(
-            "node `{name}` hosts no replicas: remove it with `flotilla member remove {name}`"
-        ),
+        (true, 0) => format!("node `{name}` hosts no replicas: remove it with {remove}"),
         (true, _) => format!(
             "the replicas of node `{name}` have been replaced, but {former} remain voters until \
-             their replacements have caught up: wait, then run `flotilla member remove {name}`"
+             their replacements have caught up: wait, then run {remove}"
         ),
         (false, _) => format!(
             "each new replica copies its data from its group's leader; until `flotilla status` \
              shows that all have caught up, one more failure may stop a group; afterwards run \
-             `flotilla member remove {name}`"
+             {remove}"
         ),
     });
     lines

@@ -10,7 +10,7 @@ use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
     NamespaceSpec, OperationKind, OperationState, Placement, SchedulePlan, ScheduleRequest,
 };
-use flotilla_topology::ids::{GroupId, NamespaceId};
+use flotilla_topology::ids::{GroupId, NamespaceId, Role};
 use flotilla_topology::placement::Change;
 use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
@@ -130,8 +130,8 @@ impl State {
         let mut lines = self.try_drain(&node)?.lines();
         lines.extend(self.full_sync_warning(hosts));
         lines.push(format!(
-            "node `{node}` gets no new replicas; once it is empty, stop it and run `flotilla \
-             member remove {node}`"
+            "node `{node}` gets no new replicas; once it is empty, stop it and run {}",
+            self.how_to_remove(Role::Node, &node)
         ));
         Ok(changed(Some(self.schedule_mut().begin(&kind)), lines))
     }

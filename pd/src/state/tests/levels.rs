@@ -3,7 +3,7 @@
 use super::super::durable::FORMAT;
 use super::super::recover::recovered;
 use super::*;
-use flotilla_topology::api::PeerView;
+use flotilla_topology::api::{LinkOp, PeerView};
 use flotilla_topology::ids::NamespaceId;
 
 const OLD: FormatLevel = FormatLevel::ONE;
@@ -152,6 +152,23 @@ fn peers_of_an_upgraded_store_start_at_level_1() {
     assert!(world.level_notices().contains("cluster `west` is at format level 1"));
     world.hear_peer(1, NEW);
     assert_eq!((world.shipped_level(), world.level_notices()), (NEW, String::new()));
+}
+
+#[test]
+fn an_older_peer_is_a_notice_while_it_is_fenced_and_a_problem_while_it_returns() {
+    let mut world = east();
+    world.register_syncer("s1");
+    world.hear_peer(1, OLD);
+    let is_problem = |world: &World| {
+        world.state.problems().lines.concat().contains("`west` is returning at format level 1")
+    };
+    let link = |op| PdRequest::Link { peer: "west".into(), op, dry_run: false };
+    world.ask(link(LinkOp::Fence));
+    assert!(world.level_notices().contains("upgrade it before it returns") && !is_problem(&world));
+    world.ask(link(LinkOp::Return));
+    assert!(is_problem(&world));
+    world.hear_peer(1, NEW);
+    assert!(!is_problem(&world));
 }
 
 #[test]

@@ -18,6 +18,18 @@ const DEMO: [&str; 4] = ["--partitions", "2", "--rtt", "10ms"];
 const SHARED: &str = "shared";
 /// Needs format level 4 in its own cluster.
 const MSETEX: &[&str] = &["MSETEX", "1", "expiring", "v", "EX", "9000"];
+/// Needs format level 5 at every voter.
+const ALONE_AFTER: &[&str] = &[
+    "namespace",
+    "home",
+    "default",
+    "east",
+    "--auto",
+    "--wait-regions",
+    "1",
+    "--alone-after",
+    "2s",
+];
 /// Each row repeats its key, so a list of this length under a name of this length exceeds 20 MiB.
 const LENGTH: usize = 5_000;
 
@@ -179,6 +191,42 @@ fn a_rolling_upgrade_from_the_fourth_release_with_automatic_failovers_loses_noth
     let site =
         Installation::start(&released, &[&DEMO[..], &["--witness", "--no-sentinel"]].concat());
     prepare(&site, &["--auto", "--wait-regions", "1"]);
+    site.demo.refuses(ALONE_AFTER, "format level 5");
     upgrade_both_regions(&site, 4);
+    site.demo.moves_home(ALONE_AFTER);
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_asks_for_the_upgrade_of_a_region_that_is_too_old_to_return() {
+    let released = released_binary("0.4.0");
+    let _machine = alone();
+    let options = ["--witness", "--no-sentinel"];
+    let site = Installation::start(&released, &[&DEMO[..], &options].concat());
+    let demo = &site.demo;
+    prepare(&site, &["--auto", "--wait-regions", "1"]);
+    site.upgrade("east");
+    demo.status_says("witness `witness` is at format level 4");
+    demo.moves_home(&["switchover", "--to", "west"]);
+    demo.is_protected("west");
+    demo.ctl(&["isolate", "west"]);
+    demo.status_says("upgrade it before it returns");
+    eventually("east has taken over", || demo.redis("east", 0).try_call(&["SET", "k", "v"]));
+
+    // A write to an expiring key has a format of level 5.
+    let mut east = shared(demo, "east");
+    east.call(&["SET", "n", "1", "EX", "9000"]);
+    east.call(&["SET", "n", "2", "KEEPTTL"]);
+    demo.ctl(&["heal"]);
+    demo.status_says("has values that need format level 5");
+    demo.status_says("Fix this in `east`: cluster `west` is returning at format level 4");
+
+    for kind in ["pd", "nodes", "syncers"] {
+        site.members("west", kind).iter().for_each(|name| site.restart_without_waiting(name));
+    }
+    demo.is_protected("east");
+    shared(demo, "west").becomes(&["GET", "n"], "2");
+    demo.verify_equal();
     site.demo.stop();
 }
