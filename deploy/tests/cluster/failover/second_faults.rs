@@ -256,6 +256,30 @@ fn an_abort_reopens_the_old_home_without_the_bystander_and_tokens_cross_a_third_
 }
 
 #[test]
+fn a_token_holds_for_a_write_that_a_survivor_relayed_before_the_local_fence() {
+    let _machine = light();
+    let demo =
+        Demo::start(&["--datacenters", "east,west,north", "--nodes", "1", "--partitions", "1"]);
+    let (mut east, mut west) = (demo.redis("east", 0), demo.redis("west", 0));
+    east.becomes(&["WAITDC", "2", "1000"], "2");
+    demo.ctl(&["cut", "east", "west"]);
+    east.call(&["SET", "relayed", "v"]);
+    east.becomes(&["WAITDC", "north", "1000"], "1");
+    let token = east.call(&["FLOTILLA", "TOKEN"]);
+    demo.ctl(&["cut", "east", "north"]);
+
+    demo.does(&["link", "fence", "east", "--cluster", "north"]);
+    west.becomes(&["GET", "relayed"], "v");
+    // This write follows the full sync, and the cut prevents another one.
+    demo.redis("north", 0).call(&["SET", "next", "v"]);
+    demo.redis("north", 0).becomes(&["WAITDC", "west", "1000"], "1");
+    demo.ctl(&["cut", "west", "north"]);
+    demo.does(&["link", "fence", "east", "--cluster", "west"]);
+    assert_eq!(west.call(&["FLOTILLA", "AFTER", &token, "5000"]), "OK");
+    demo.stop();
+}
+
+#[test]
 fn a_moved_key_survives_a_failover_of_all_databases() {
     let _machine = light();
     let demo = Demo::start_colocated(&["--nodes", "1", "--rtt", "10ms"]);

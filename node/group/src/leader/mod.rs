@@ -374,7 +374,7 @@ impl Leader {
                         view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
                     }
                     import::abort_refused(&mut view, &set, is_new_incarnation)?;
-                    reconcile::follow(&mut view, &set)?;
+                    reconcile::follow(&mut view, context.slots, &set)?;
                     incarnation::follow(&mut view, &context, &set)?;
                     settle(&mut view, &context, moment, None)
                 })?;

@@ -5,6 +5,10 @@
 //! Each then holds the union and may advertise that. Otherwise those writes could never be
 //! garbage-collected, and on rejoin the ones deleted in the meantime would look new. Until a group
 //! has merged every survivor's snapshot, it treats the fenced cluster as live.
+//!
+//! Clusters fence at different times, so a snapshot may arrive while the group still accepts the
+//! fenced cluster's stream. The snapshot's watermarks are then stored, and take effect in the entry
+//! that applies the fence. Below format level 5 they come with PD's next full sync, seconds later.
 
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::{OpenFullSync, SourceWatermark, SyncSnapshotMeta};
@@ -163,7 +167,14 @@ pub(crate) fn opened(view: &View<'_>, mut cut: SyncSnapshotMeta) -> io::Result<S
 
 /// Updates the rows for a new live set. Once a fence is lifted, neither finished nor open full
 /// syncs count as reconciliation for that cluster.
-pub(crate) fn follow(view: &mut View<'_>, set: &LiveSet) -> io::Result<()> {
+pub(crate) fn follow(view: &mut View<'_>, own: SlotRange, set: &LiveSet) -> io::Result<()> {
+    let deferred: Vec<Row> =
+        view.scan(keys::all_deferred_watermarks(), false).collect::<Result<_, _>>()?;
+    for (row, value) in deferred {
+        let sync = OpenFullSync::decode(&value).map_err(io::Error::other)?;
+        adopt_watermarks(view, own, set, &sync.cut)?;
+        view.delete(row);
+    }
     let known = Reconciliation::read(view)?;
     let mut progress = known.clone();
     progress.0.retain(|(fenced, _), _| !set.live.contains(fenced));
@@ -201,6 +212,30 @@ pub(crate) fn merged(
         progress.write(view);
     }
     let set = LiveSet::read(view)?.unwrap_or_default();
+    adopt_watermarks(view, own, &set, cut)
+}
+
+/// Stores a finished full sync's watermarks of the clusters that only its source has fenced.
+pub(crate) fn defer_watermarks(view: &mut View<'_>, sync: &OpenFullSync) -> io::Result<()> {
+    let (set, mut deferred) = (LiveSet::read(view)?.unwrap_or_default(), sync.clone());
+    deferred.cut.heard.retain(|heard| {
+        let cluster = heard.origin.cluster;
+        !set.gave_up(cluster) && sync.cut.fenced.iter().any(|(fenced, _)| *fenced == cluster)
+    });
+    if !deferred.cut.heard.is_empty() {
+        let row = keys::deferred_watermarks(sync.cut.origin, sync.cut.group);
+        view.put(row, deferred.encode(), Parts::NONE);
+    }
+    Ok(())
+}
+
+/// Raises the watermarks of fenced clusters to those of a merged snapshot.
+fn adopt_watermarks(
+    view: &mut View<'_>,
+    own: SlotRange,
+    set: &LiveSet,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<()> {
     // This includes clusters that have since been removed, or their last rows could never be
     // collected.
     for heard in cut.heard.iter().filter(|heard| set.gave_up(heard.origin.cluster)) {
@@ -349,7 +384,7 @@ mod tests {
             let cut = opened(&view, cut.clone()).unwrap();
             view.put(row.clone(), OpenFullSync { id: 1, cut }.encode(), Parts::NONE);
             for standing in [meanwhile, "fenced"] {
-                follow(&mut view, &set(standing)).unwrap();
+                follow(&mut view, SlotRange::ALL, &set(standing)).unwrap();
             }
             let open = OpenFullSync::decode(&view.get(&row).unwrap().unwrap()).unwrap();
             merged(&mut view, SlotRange::ALL, &open.cut).unwrap();
@@ -358,6 +393,30 @@ mod tests {
         assert!(is_reconciled("fenced", "fenced"));
         assert!(!is_reconciled("fenced", "live"), "it was back meanwhile");
         assert!(!is_reconciled("live", "fenced"), "it was back already");
+    }
+
+    #[test]
+    fn an_early_snapshot_gives_its_watermarks_exactly_when_it_counts_as_reconciliation() {
+        let live = LiveSet { live: [2, 9].map(ClusterId).into(), ..LiveSet::default() };
+        let fenced =
+            LiveSet { live: [ClusterId(2)].into(), fenced: [ClusterId(9)].into(), ..live.clone() };
+        let after_sets = |sets: &[&LiveSet]| {
+            let rows = BTreeMap::from([(keys::single(keys::LIVE), live.encode())]);
+            let mut overlay = Overlay::new();
+            let mut view = View::new(&rows, &mut overlay);
+            for cut in [cut(0, 1, 5), cut(1, 1, 7)] {
+                merged(&mut view, SlotRange::ALL, &cut).unwrap();
+                defer_watermarks(&mut view, &OpenFullSync { id: 1, cut }).unwrap();
+            }
+            assert!(cursor::read_view(&view).unwrap().is_empty(), "its stream is still accepted");
+            sets.iter().for_each(|set| follow(&mut view, SlotRange::ALL, set).unwrap());
+            assert_eq!(view.scan(keys::all_deferred_watermarks(), false).count(), 0);
+            let is_reconciled = counting(&view, SlotRange::ALL, &fenced).unwrap() == fenced.live;
+            let cursors = cursor::read_view(&view).unwrap();
+            (is_reconciled, cursor::version_vector(&cursors, SlotRange::ALL))
+        };
+        assert_eq!(after_sets(&[&fenced]), (true, vec![(ClusterId(9), stamp(5))]));
+        assert_eq!(after_sets(&[&live, &fenced]), (false, Vec::new()));
     }
 
     #[test]

@@ -22,6 +22,7 @@
 //! | 0x67 `LEVELLED` | origin, source group | what other clusters held of a fenced one |
 //! | 0x68 `LIFE` | | the group's cluster incarnation, and the merges it needs to rejoin |
 //! | 0x69 `LEVELS` | | the sources whose snapshots were merged since a fence |
+//! | 0x69 | origin, source group | its watermarks of a cluster that is not fenced here yet |
 //! | 0x6A `SYNCED` | | timestamp of the entry that enabled sync |
 //! | 0x6B `HISTORY` | | the group's cold starts, and the ids of its counter totals |
 //! | 0x6C `HOME_LOCAL` | | whether the group is cut off from its home, or being rewound |
@@ -53,9 +54,9 @@
 //! in log entries and are identical on all replicas.
 //!
 //! Rows 0x6C, 0x77, 0x78 and the rows 4 and 5 of 0x71 need format level 3. Rows 0x7A to 0x7D need
-//! level 4. Rows 0x75, 0x79, 0x7E, 0x7F and the note of an earlier expiry need level 5. Row 0x6C
-//! also holds the homes that the group has confirmed since it was open, and its policy of automatic
-//! failover. Row 0x6D also lists the clusters that are cut off.
+//! level 4. Rows 0x75, 0x79, 0x7E, 0x7F, a source's row of 0x69 and the note of an earlier expiry
+//! need level 5. Row 0x6C also holds the homes that the group has confirmed since it was open, and
+//! its policy of automatic failover. Row 0x6D also lists the clusters that are cut off.
 //!
 //! A new kind needs a rule for splits, in `messages/backup/split/rows.rs` of the group crate.
 
@@ -110,7 +111,8 @@ pub const FORGOTTEN: u8 = 0x66;
 pub const LEVELLED: u8 = 0x67;
 /// The group's cluster incarnation, one row.
 pub const LIFE: u8 = 0x68;
-/// The sources whose snapshots were merged since a cluster was fenced, one row.
+/// The sources whose snapshots were merged since a cluster was fenced: one row, followed by the
+/// rows of [`deferred_watermarks`].
 pub const LEVELS: u8 = 0x69;
 /// When sync was enabled, one row; absent if the group is unsynced or was created synced.
 pub const SYNCED: u8 = 0x6A;
@@ -288,6 +290,17 @@ pub fn merge(origin: Origin, group: GroupId) -> Bytes {
 /// The row that records how much the survivors had received from a fenced cluster's group.
 pub fn levelled(origin: Origin, group: GroupId) -> Bytes {
     of_source(LEVELLED, origin, group)
+}
+
+/// The row with a source group's watermarks of clusters that it has fenced before this group has.
+/// Format level 5.
+pub fn deferred_watermarks(origin: Origin, group: GroupId) -> Bytes {
+    of_source(LEVELS, origin, group)
+}
+
+/// All rows of [`deferred_watermarks`].
+pub fn all_deferred_watermarks() -> Range<Bytes> {
+    Bytes::from_static(&[LEVELS, 0])..of_kind(LEVELS).end
 }
 
 /// The row with the home that a source group has confirmed.

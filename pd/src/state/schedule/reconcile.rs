@@ -2,9 +2,9 @@
 //! fenced cluster's last writes ends up in all of them or in none (the node's side is
 //! `sync::reconcile` in the group crate).
 //!
-//! A cluster accepts such a sync as reconciliation only after its own groups have applied the
-//! fence, and operators fence one cluster at a time. So each peer gets another full sync when it
-//! reports that it has fenced the cluster too.
+//! Operators fence one cluster at a time, and a group that has not applied the fence yet may
+//! discard its record of such a sync. So each peer gets another full sync when it reports that it
+//! has fenced the cluster too.
 //!
 //! When a peer lifts a fence, its groups discard their record of those syncs, and it may fence
 //! again before we learn of either change. So it gets another full sync for every new version of

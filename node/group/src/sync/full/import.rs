@@ -94,6 +94,9 @@ pub(crate) fn evaluate(
             };
             end_full_sync(&mut view, row)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
+            if proposer.policy.level >= FormatLevel::FIVE {
+                reconcile::defer_watermarks(&mut view, &open)?;
+            }
             incomplete::record_full_sync(&mut view, context, &open.cut)?;
             incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
