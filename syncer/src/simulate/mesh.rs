@@ -224,16 +224,19 @@ impl World {
         }
     }
 
+    fn is_reconciled(&self, at: At) -> bool {
+        let group = &self.clusters[at.0][at.1];
+        let reconciled = live_set::is_reconciled(&group.state.rows, group.context.slots);
+        reconciled.expect("rows in memory can be read")
+    }
+
     /// Checks that every live group is reconciled after the fences. Otherwise it would never
     /// collect garbage.
     fn check_reconciled(&self) -> Step {
         for (cluster, group) in self.groups() {
-            let group = &self.clusters[cluster][group];
-            let reconciled = live_set::is_reconciled(&group.state.rows, group.context.slots);
-            if !reconciled.expect("rows in memory can be read")
-                && self.mesh.live().contains(&cluster)
-            {
-                let what = format!("cluster {cluster}, group {}", group.context.group);
+            if !self.is_reconciled((cluster, group)) && self.mesh.live().contains(&cluster) {
+                let id = self.clusters[cluster][group].context.group;
+                let what = format!("cluster {cluster}, group {id}");
                 return Err(Broken { invariant: "level", what });
             }
         }
@@ -276,7 +279,10 @@ impl World {
         // The fenced cluster may keep sending until each group refuses its streams.
         let silent = self.rng.chance(50);
         self.block(cluster, silent);
-        self.enter(cluster, Phase::Barring, BTreeSet::new());
+        let others = self.mesh.others(cluster);
+        let reconciles = !flaws::has(Flaw::NoLevel);
+        let pairs = if reconciles { self.pairs(&others, &others) } else { BTreeSet::new() };
+        self.enter(cluster, Phase::Barring, pairs);
     }
 
     /// Blocks all links to a cluster and, if it is `silent`, all links from it.
@@ -357,7 +363,11 @@ impl World {
         let (cluster, phase) = (moving.cluster, moving.phase);
         let others = self.mesh.others(cluster);
         let done = match phase {
-            Phase::Barring => self.send_live_set(&others),
+            Phase::Barring => {
+                // A full sync may reach a group before the fence does.
+                while self.rng.chance(80) && !self.merge_pairs() {}
+                self.send_live_set(&others)
+            }
             Phase::Returning => {
                 if self.rng.chance(50) {
                     self.merge_pairs();
@@ -374,8 +384,10 @@ impl World {
                 self.block(cluster, true);
                 let seen = self.seen_of(cluster, &others);
                 self.mesh.unseen_of(cluster).seen = seen;
-                let reconciled = !flaws::has(Flaw::NoLevel);
-                let pairs = if reconciled { self.pairs(&others, &others) } else { BTreeSet::new() };
+                // PD repeats every full sync, but a reconciled group must not depend on that.
+                let mut pairs = self.pairs(&others, &others);
+                pairs.retain(|(_, to)| !self.is_reconciled(*to));
+                pairs.extend(self.mesh.moving.iter().flat_map(|it| &it.exchange.pairs));
                 self.enter(cluster, Phase::Levelling, pairs);
             }
             Phase::Levelling => self.mesh.moving = None,
