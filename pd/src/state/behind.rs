@@ -16,13 +16,18 @@ use flotilla_topology::ids::{Epoch, Identity, Role};
 /// PD hears from every live node within this time after it starts. Until then, its store may be
 /// stale without PD knowing.
 const FIRST_WORDS_MS: u64 = 1_500;
+/// Syncers with a newer map that the status names at most. The others are refused all the same.
+pub(super) const SYNCERS_AHEAD_MAX: usize = 16;
 
 impl State {
     /// Handles a caller that has seen a newer map than PD's. Only a node can halt PD: a syncer's
     /// directory may be left over from before the cluster was restored or recreated.
     pub(super) fn hear_ahead(&mut self, who: &Identity, epoch: Epoch) -> Done {
         if who.role == Role::Syncer && self.live.ahead.is_none() {
-            self.live.syncers_ahead.insert(who.name.clone(), self.live.now_ms);
+            let named = &mut self.live.syncers_ahead;
+            if named.len() < SYNCERS_AHEAD_MAX || named.contains_key(&who.name) {
+                named.insert(who.name.clone(), self.live.now_ms);
+            }
             return Done::Behind(syncer_ahead(&who.name));
         }
         let ahead = Ahead { who: who.to_string(), epoch };

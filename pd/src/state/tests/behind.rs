@@ -1,5 +1,6 @@
 //! A PD that is started with an old copy of its store.
 
+use super::super::behind::SYNCERS_AHEAD_MAX;
 use super::super::live::AHEAD_SHOWN_MS;
 use super::super::recover::recovered;
 use super::*;
@@ -32,6 +33,17 @@ fn a_pd_that_is_behind_its_nodes_changes_nothing_and_says_what_to_do() {
     world.pass(SILENCE_MS + 500, &["n1", "n2"], &[]);
     assert_eq!(before, (world.records.clone(), world.state.map().epoch));
     assert_eq!(world.state.status().problems, [reason]);
+}
+
+#[test]
+fn every_syncer_with_a_newer_map_is_refused_but_only_some_are_named() {
+    let mut world = east();
+    for number in 0..=SYNCERS_AHEAD_MAX {
+        let answer = ahead(&mut world, &format!("syncer/s{number}"), 90);
+        assert!(matches!(answer, Some(PdResponse::Behind { .. })), "{answer:?}");
+    }
+    let problems = world.state.problems().lines.concat();
+    assert_eq!(problems.matches("delete map.json").count(), SYNCERS_AHEAD_MAX);
 }
 
 #[test]
