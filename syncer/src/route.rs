@@ -8,6 +8,7 @@ use flotilla_model::Effect;
 use flotilla_topology::api::PeerCluster;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::refusal::peer_too_old;
 use flotilla_topology::slot::SlotRange;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
@@ -79,10 +80,7 @@ impl Route {
         };
         let (namespace, peer) = (&self.namespace, &self.peer_name);
         Err(match level {
-            Some(level) => format!(
-                "namespace `{namespace}` has values that need format level {needed}, but cluster \
-                 `{peer}` is at level {level}: upgrade every member of that cluster"
-            ),
+            Some(level) => peer_too_old(namespace, needed, peer, level),
             None => format!("cluster `{peer}` has not reported its format level yet"),
         })
     }

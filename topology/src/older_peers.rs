@@ -78,12 +78,13 @@ impl RefusalKind {
             NeedsFullSync,
             CutOff,
             Unfinished,
+            PeerTooOld,
         ];
         all.into_iter().find(|kind| match kind {
             PdTooOld => reason.starts_with(kind.marker()),
             NodeTooOld => reason == kind.marker(),
             Busy => reason.ends_with(kind.marker()),
-            Unfinished => reason.contains(kind.marker()),
+            Unfinished | PeerTooOld => reason.contains(kind.marker()),
             // These cross a link, and gain context on the way.
             NoNamespace | NotSynced | Fenced | MissingPatchBase | NeedsFullSync | CutOff => {
                 reason.contains(kind.marker())

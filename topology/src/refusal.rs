@@ -5,6 +5,7 @@
 //! lines, `older_peers` parses them, and other code matches on [`RefusalKind`].
 
 use crate::ids::{ClusterId, GroupId};
+use crate::policy::FormatLevel;
 
 /// Why a request was refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,11 +31,13 @@ pub enum RefusalKind {
     CutOff,
     /// A group has only a part of its data, and must not be copied yet.
     Unfinished,
+    /// The sender has values that the receiving cluster's release cannot read.
+    PeerTooOld,
 }
 
 use RefusalKind::{
     Busy, CutOff, Fenced, MissingPatchBase, NeedsFullSync, NoNamespace, NodeTooOld, NotSynced,
-    PdTooOld, Unfinished,
+    PdTooOld, PeerTooOld, Unfinished,
 };
 
 impl RefusalKind {
@@ -56,6 +59,7 @@ impl RefusalKind {
             NeedsFullSync => "the receiver needs a full sync before the log",
             CutOff => "may hold writes that were cut off",
             Unfinished => " has not finished: ",
+            PeerTooOld => " has values that need format level ",
         }
     }
 }
@@ -68,6 +72,20 @@ pub fn pd_too_old(error: &str) -> String {
 /// The line for [`RefusalKind::NodeTooOld`].
 pub fn node_too_old() -> String {
     NodeTooOld.marker().to_owned()
+}
+
+/// The line for [`RefusalKind::PeerTooOld`].
+pub fn peer_too_old(
+    namespace: &str,
+    needed: FormatLevel,
+    peer: &str,
+    level: FormatLevel,
+) -> String {
+    format!(
+        "namespace `{namespace}`{}{needed}, but cluster `{peer}` is at level {level}: upgrade \
+         every member of that cluster",
+        PeerTooOld.marker()
+    )
 }
 
 /// The line for [`RefusalKind::NoNamespace`].
@@ -158,6 +176,11 @@ mod tests {
             (no_namespace("a"), NoNamespace, "no namespace `a` here: create it first"),
             (namespace_not_synced("a"), NotSynced, "namespace `a` is not synced here"),
             (group_not_synced(GroupId(1)), NotSynced, " is not synced here"),
+            (
+                peer_too_old("a", FormatLevel::FOUR, "west", FormatLevel::THREE),
+                PeerTooOld,
+                "`a` has values that need format level 4",
+            ),
             (fenced(), Fenced, "this cluster has fenced yours"),
             (missing_patch_base(), MissingPatchBase, "lacks the value that a patch changes"),
             (too_many_snapshots(16), Busy, "ask again later"),

@@ -13,9 +13,10 @@
 use super::durable::{Durable, FORMAT};
 use super::links::PeerRecord;
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{PdRequest, PeerCluster, Standing};
+use flotilla_topology::api::{LinkStatus, PdRequest, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Role};
 use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::refusal::RefusalKind;
 use std::collections::BTreeMap;
 
 /// Members that a notice names at most.
@@ -187,15 +188,17 @@ impl State {
         }
     }
 
-    /// A fenced peer does not limit the formats that are written. The link names that cause too,
-    /// but only between its attempts at the full sync.
+    /// A fenced peer does not limit the formats that are written. The link's own problem does not
+    /// suffice: it counts as a consequence of the return, so the status would advise to wait.
     pub(super) fn older_return_problems(&self, lines: &mut Vec<String>) {
         for (peer, theirs) in self.older_peers() {
-            if peer.standing == Standing::Returning {
+            let is_refused = |link: &LinkStatus| {
+                link.peer == peer.id && link.refusal() == Some(RefusalKind::PeerTooOld)
+            };
+            if peer.standing == Standing::Returning && self.links().iter().any(is_refused) {
                 lines.push(format!(
                     "cluster `{}` is returning at format level {theirs}: upgrade every member of \
-                     it; its full sync cannot finish if values of a later level were written while \
-                     it was fenced",
+                     it; it cannot read values that were written while it was fenced",
                     peer.name
                 ));
             }
@@ -204,8 +207,8 @@ impl State {
 
     /// The peers below this cluster's level, each with its own.
     fn older_peers(&self) -> impl Iterator<Item = (&PeerCluster, FormatLevel)> {
-        let present = self.durable.peers.values().filter(|record| record.gone.is_none());
-        let known = present.filter_map(|record| Some((&record.peer, record.level?)));
-        known.filter(|(_, theirs)| *theirs < self.durable.level())
+        let known = self.durable.peer_levels().into_iter();
+        let older = known.filter(|(_, theirs)| *theirs < self.durable.level());
+        older.map(|(id, theirs)| (&self.durable.peers[&id].peer, theirs))
     }
 }

@@ -15,6 +15,8 @@ use crate::route::{FullSyncPermits, Route, permits};
 use flotilla_base::backoff::Backoff;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::refusal::RefusalKind;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,6 +29,9 @@ const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pauses after failed full syncs, which give the cause time to clear. After a fence the first
 /// attempt is usually too early, and a new home waits for the next.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+/// The pause after a full sync has found a value that the peer cannot read. Each attempt may scan
+/// the whole group, and fails until the peer is upgraded or the value is gone.
+const UPGRADE_PAUSE: Duration = Duration::from_secs(300);
 /// How long a full sync waits for the request that PD makes when it hears of a new incarnation.
 const REQUEST_WAIT: Duration = Duration::from_millis(750);
 
@@ -127,6 +132,8 @@ pub struct FullSyncScheduler {
     must_queue: bool,
     /// The next request ends the pause before `retry_at`.
     expects_request: bool,
+    /// The peer's format level before the last attempt.
+    peer_level: Option<FormatLevel>,
     /// Why the last attempt failed. Cleared by a successful one.
     failed: Option<FullSyncError>,
     /// Set while the peer is served from the log.
@@ -151,6 +158,7 @@ impl FullSyncScheduler {
             waits: false,
             must_queue: false,
             expects_request: false,
+            peer_level: None,
             failed: None,
             served: None,
         }
@@ -168,6 +176,17 @@ impl FullSyncScheduler {
     pub fn expect_request(&mut self) {
         (self.expects_request, self.retry_at) = (true, Instant::now() + REQUEST_WAIT);
         self.retry_pauses.reset();
+    }
+
+    /// Ends an [`UPGRADE_PAUSE`] when the peer reports another level.
+    fn follow_level(&mut self, level: Option<FormatLevel>) {
+        if self.is_active() || level.is_none() || level == self.peer_level {
+            return;
+        }
+        self.peer_level = level;
+        if self.failed.as_ref().is_some_and(is_peer_too_old) {
+            self.retry_at = Instant::now();
+        }
     }
 
     /// Requires a full sync without an operator request.
@@ -291,6 +310,9 @@ impl FullSyncScheduler {
                 self.retry_pauses.reset();
             }
             Err(FullSyncError { must_queue: true, .. }) => self.must_queue = true,
+            Err(failed) if is_peer_too_old(failed) && self.requested == self.running_request => {
+                (self.expects_request, self.retry_at) = (true, Instant::now() + UPGRADE_PAUSE);
+            }
             Err(_) => self.retry_at = Instant::now() + self.retry_pauses.next_pause(),
         }
         ended
@@ -306,6 +328,10 @@ impl FullSyncScheduler {
     pub fn progress(&self) -> FullSyncProgress {
         self.progress.borrow().clone()
     }
+}
+
+fn is_peer_too_old(failed: &FullSyncError) -> bool {
+    RefusalKind::of(&failed.reason) == Some(RefusalKind::PeerTooOld)
 }
 
 impl Drop for FullSyncScheduler {
@@ -337,6 +363,7 @@ impl Outbound {
         // No peer says that it counts this cluster as returning. A wrong guess costs one attempt.
         let may_be_rejoining = self.route.origin.incarnation.0 > 1 && self.waits_for_full_sync();
         let is_returning = self.is_returning() || may_be_rejoining;
+        self.full_sync.follow_level(link.known_level());
         let Some(permit) = self.full_sync.permit(is_returning) else { return };
         self.close("a full sync is in progress".into());
         self.awaits_upgrade = None; // the full sync checks its own rows
@@ -362,6 +389,13 @@ impl Outbound {
             Err(FullSyncError { must_queue: true, reason, .. }) => {
                 tracing::info!(%group, %peer, %reason, "outgoing full sync queued");
             }
+            Err(failed) if is_peer_too_old(&failed) => {
+                tracing::warn!(
+                    %group, %peer, reason = %failed.reason,
+                    "outgoing full sync failed: retrying after the peer's upgrade, on `flotilla \
+                     link merge`, or in {UPGRADE_PAUSE:?}"
+                );
+            }
             Err(FullSyncError { reason, .. }) => {
                 tracing::warn!(%group, %peer, %reason, "outgoing full sync failed: retrying");
             }
@@ -381,6 +415,37 @@ mod tests {
         FullSyncScheduler::new(syncs, 1, 0)
     }
 
+    async fn fail(
+        scheduler: &mut FullSyncScheduler,
+        permit: OwnedSemaphorePermit,
+        error: FullSyncError,
+    ) {
+        let task = tokio::spawn(async { Err(error) });
+        let counted = Counted::by(&scheduler.full_syncs.running);
+        scheduler.running = Some(RunningSync { task, _counted: counted, _permit: permit });
+        scheduler.running_request = scheduler.requested;
+        assert!(scheduler.ended().await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_sync_that_the_peer_cannot_read_waits_for_its_upgrade_or_a_request() {
+        let (old, new) = (FormatLevel::FOUR, FormatLevel::FIVE);
+        for (level, request) in [(new, 1), (old, 2)] {
+            let (mut refused, before) = (scheduler(1, 0), Instant::now());
+            refused.follow_level(Some(old));
+            let (permit, _) = refused.permit(false).unwrap();
+            let reason = flotilla_topology::refusal::peer_too_old("a", new, "west", old);
+            fail(&mut refused, permit, FullSyncError::remote(reason)).await;
+            // The link reconnects.
+            refused.follow_level(None);
+            refused.follow_level(Some(old));
+            assert!(refused.retry_at() >= before + UPGRADE_PAUSE);
+            refused.follow_level(Some(level));
+            refused.requested(request);
+            assert!(refused.permit(false).is_some());
+        }
+    }
+
     #[tokio::test]
     async fn only_a_small_sync_to_a_returning_peer_skips_the_queue() {
         assert!(!scheduler(1, 1).permit(true).unwrap().1);
@@ -389,10 +454,7 @@ mod tests {
         let mut large = scheduler(0, 1);
         let (permit, skipped_queue) = large.permit(true).unwrap();
         assert!(skipped_queue);
-        let task = tokio::spawn(async { Err(FullSyncError::too_large()) });
-        let counted = Counted::by(&large.full_syncs.running);
-        large.running = Some(RunningSync { task, _counted: counted, _permit: permit });
-        assert!(large.ended().await.is_err());
+        fail(&mut large, permit, FullSyncError::too_large()).await;
         assert!(large.permit(true).is_none() && large.waits && large.is_wanted());
     }
 

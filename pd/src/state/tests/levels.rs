@@ -3,7 +3,7 @@
 use super::super::durable::FORMAT;
 use super::super::recover::recovered;
 use super::*;
-use flotilla_topology::api::{LinkOp, PeerView};
+use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerView};
 use flotilla_topology::ids::NamespaceId;
 
 const OLD: FormatLevel = FormatLevel::ONE;
@@ -155,7 +155,7 @@ fn peers_of_an_upgraded_store_start_at_level_1() {
 }
 
 #[test]
-fn an_older_peer_is_a_notice_while_it_is_fenced_and_a_problem_while_it_returns() {
+fn an_older_peer_is_a_notice_while_it_is_fenced_and_a_problem_once_its_return_fails() {
     let mut world = east();
     world.register_syncer("s1");
     world.hear_peer(1, OLD);
@@ -166,6 +166,13 @@ fn an_older_peer_is_a_notice_while_it_is_fenced_and_a_problem_while_it_returns()
     world.ask(link(LinkOp::Fence));
     assert!(world.level_notices().contains("upgrade it before it returns") && !is_problem(&world));
     world.ask(link(LinkOp::Return));
+    assert!(!is_problem(&world), "it may be able to read every value");
+    let refused = world.held("s1").into_iter().map(|it| LinkStatus {
+        detail: flotilla_topology::refusal::peer_too_old("default", NEW, "west", OLD),
+        ..LinkStatus::new(it.group, ClusterId(2), LinkState::Refused)
+    });
+    let links = Some(refused.collect());
+    world.ask(PdRequest::SyncerHeartbeat { name: "s1".into(), links, views: Vec::new() });
     assert!(is_problem(&world));
     world.hear_peer(1, NEW);
     assert!(!is_problem(&world));
