@@ -30,7 +30,7 @@ impl Regions<'_> {
         consequences: &BTreeMap<String, Vec<usize>>,
         silent: &[String],
     ) -> (NextStep, Statement) {
-        let repair = self.statuses.values().find_map(|at| {
+        let repairs = self.statuses.values().filter_map(|at| {
             let explained = consequences.get(&at.map.name);
             let is_own = |index: &usize| explained.is_none_or(|it| !it.contains(index));
             let index = (0..at.problems.len()).find(is_own)?;
@@ -38,10 +38,12 @@ impl Regions<'_> {
             let text = format!("Fix this in `{}`: {problem}.", at.map.name);
             let is_regional = self.facts[&at.map.cluster].region_problems.contains(&index);
             Some(match is_regional && self.may_have_isolated_home() {
-                true => (NextStep::Wait, await_takeover(&text)),
-                false => (NextStep::Repair, text),
+                true => (false, (NextStep::Wait, await_takeover(&text))),
+                false => (is_regional, (NextStep::Repair, text)),
             })
         });
+        // A problem between regions often has its cause in the other cluster.
+        let repair = repairs.min_by_key(|(may_be_symptom, _)| *may_be_symptom).map(|(_, it)| it);
         let remedy = crisis.map(|it| self.step_in(it));
         let waits = remedy.as_ref().is_none_or(|(step, _)| *step == NextStep::Wait);
         let is_urgent = crisis.is_some_and(|it| it.kind < CrisisKind::OneCopy);

@@ -397,6 +397,17 @@ fn a_link_between_survivors_is_lost_only_after_the_time_for_a_reconnect() {
 }
 
 #[test]
+fn the_problem_of_one_cluster_comes_before_the_link_problem_of_another() {
+    let [mut east, mut west] = automatic();
+    east.problems = vec!["the link is behind".into()];
+    east.facts.region_problems = vec![0];
+    west.problems = vec!["upgrade".into()];
+    assert_eq!(advice(&[&east, &west]), "Fix this in `west`: upgrade.");
+    west.facts.region_problems = vec![0];
+    assert_eq!(advice(&[&east, &west]), "Fix this in `east`: the link is behind.");
+}
+
+#[test]
 fn the_first_signs_of_an_isolated_home_need_no_repair() {
     for troubled in 0..2 {
         let step = |protected: [bool; 2], is_regional: bool| {
