@@ -99,10 +99,13 @@ impl Group {
             // Before the cursor is read, so that nothing can arrive in between.
             let is_cut_off =
                 scans && !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
-            let arrival = self.with_view(|view| match scans {
+            let mut arrival = self.with_view(|view| match scans {
                 true => receipts::arrival(view, &self.context, own, request),
                 false => receipts::quick_arrival(view, &self.context, own, request),
             })?;
+            if arrival == Arrival::Arrived && !is_own && self.may_have_dropped(request)? {
+                arrival = Arrival::Pending;
+            }
             match arrival {
                 Arrival::Pending if is_cut_off => return Ok(Arrival::Lost),
                 Arrival::Pending if request.wait => {}
@@ -125,6 +128,16 @@ impl Group {
                 _ => return Ok(Arrival::Pending),
             }
         }
+    }
+
+    /// Whether the rows of a token's writes may have been lost since they arrived. Requests that
+    /// accept any history only ask how far a link has come.
+    fn may_have_dropped(&self, request: &ArrivalRequest) -> io::Result<bool> {
+        if request.any_history {
+            return Ok(false);
+        }
+        let holes = self.incomplete()?.unwrap_or_default().holes;
+        Ok(holes.iter().any(|hole| hole.intersects(&request.mark.slots)))
     }
 
     /// Waits until read barriers include the entries of all rows read so far, which are visible a

@@ -1,7 +1,7 @@
 //! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
 
 use super::{files, flip, missing, newest_log, used, value, write};
-use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text};
+use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text, refuses};
 use std::path::Path;
 
 const KEYS: usize = 2000;
@@ -95,6 +95,9 @@ fn fail_back(demo: &Demo, region: &str) -> std::process::Output {
 fn a_repaired_standby_wins_no_takeover_and_refills_itself() {
     let _machine = busy();
     let demo = filled(Some(STRICT));
+    let token = demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]);
+    let after = ["FLOTILLA", "AFTER", &token, "200"];
+    demo.redis("west", 0).becomes(&after, "OK");
     damage(&demo, "west");
     repair(&demo, "west");
     demo.ctl(&["pause", "east"]);
@@ -102,9 +105,11 @@ fn a_repaired_standby_wins_no_takeover_and_refills_itself() {
     let status = demo.status_says("all data of the home, or has lost some");
     assert!(!status.contains("failover --to west"), "{status}");
     assert!(!missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
+    refuses(&mut demo.redis("west", 0), &after, "TIMEOUT");
     demo.ctl(&["resume", "east"]);
+    demo.redis("west", 0).becomes(&after, "OK");
+    assert!(missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
     demo.is_protected("east");
-    has_all_keys(&demo, "west", 0);
     demo.verify_equal();
     demo.stop();
 }
