@@ -65,6 +65,12 @@ impl Backlog {
         over.map_or(0, |sample| sample.index)
     }
 
+    /// The lowest sampled index that at most `bytes_max` follow, if there is one.
+    pub fn within(&self, bytes: u64, bytes_max: u64) -> Option<u64> {
+        let over = self.samples.partition_point(|it| bytes.saturating_sub(it.bytes) > bytes_max);
+        self.samples.get(over).map(|sample| sample.index)
+    }
+
     /// The index of the first sample. The size of earlier entries is unknown.
     pub fn began_at(&self) -> u64 {
         self.samples.front().map_or(0, |sample| sample.index)
@@ -99,6 +105,16 @@ impl Kept {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_index_within_a_size_is_rounded_towards_the_end_of_the_log() {
+        let (mut backlog, start) = (Backlog::default(), Instant::now());
+        for second in 1..=3 {
+            backlog.note(start + Duration::from_secs(second), second * 10, second * 100);
+        }
+        let within = [500, 150, 149, 49].map(|bytes_max| backlog.within(350, bytes_max));
+        assert_eq!(within, [Some(10), Some(20), Some(30), None]);
+    }
 
     #[test]
     fn the_budget_limits_the_backlog_by_age_and_size() {

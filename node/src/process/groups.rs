@@ -79,6 +79,8 @@ pub struct GroupKeeper {
     pub(super) raft: RaftGroups,
     /// The replicas and peers that writes outrun, as of the last maintenance.
     pub(super) outrun_receivers: parking_lot::Mutex<Vec<Outrun>>,
+    /// For each group, an index that few bytes of log followed at the last maintenance.
+    pub(super) recent_indexes: parking_lot::Mutex<BTreeMap<GroupId, u64>>,
     /// What the fences in the map leave out.
     pub(super) fence_scope: parking_lot::Mutex<super::mesh::FenceScope>,
     raft_runtime: Handle,
@@ -142,6 +144,7 @@ impl GroupKeeper {
             settings,
             transfers: Default::default(),
             outrun_receivers: Default::default(),
+            recent_indexes: Default::default(),
             swept: Default::default(),
             not_started: Default::default(),
             directory: OnceLock::new(),
@@ -371,7 +374,7 @@ impl GroupKeeper {
             let stuck = group.raft.has_handed_over(group.term());
             let interval = if is_urgent { KEEP_INTERVAL } else { TRANSFER_INTERVAL };
             // A transfer would risk more elections, or start a rebuild over.
-            let stays = || group.raft.elections_back_off() || members::is_rebuilding(map, group);
+            let stays = || group.raft.elections_back_off() || self.is_rebuilding(map, group);
             if (last.elapsed() < interval || (!is_urgent && stays())) && !stuck {
                 return;
             }

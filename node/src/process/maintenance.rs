@@ -46,6 +46,8 @@ const KEPT_OLD: BacklogBudget = BacklogBudget { bytes: 1 << 20, age_seconds: u64
 /// in [`LAG_MAX`]. Each entry costs about 50 bytes of memory in the log's index.
 const LAG_ENTRIES_MAX: u64 = 100_000;
 const LAG_MAX: BacklogBudget = BacklogBudget { bytes: 128 << 20, age_seconds: 3600 };
+/// A new replica has not caught up while it lacks more bytes of log, or half of the backlog budget.
+const CAUGHT_UP_BYTES_MAX: u64 = 16 << 20;
 /// A purge may cost a flush, so it waits until it can remove this many entries or bytes.
 const PURGE_STEP: u64 = 10_000;
 const PURGE_STEP_BYTES: u64 = 16 << 20;
@@ -92,16 +94,21 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
             metrics::gauge!("flotilla_backlog_budget_bytes").set(budget.bytes as f64);
             let logs_bytes = keeper.logs.disk_bytes() as u64;
             let scarce = disk.is_scarce();
+            let mut recent_indexes = BTreeMap::new();
             for group in &groups {
                 let (id, applied) = (group.context.group, group.applied());
                 let backlog = backlogs.entry(id).or_default();
                 backlog.note(now, applied.log_id.index, applied.bytes);
+                let recent =
+                    backlog.within(applied.bytes, CAUGHT_UP_BYTES_MAX.min(budget.bytes / 2));
+                recent_indexes.insert(id, recent.unwrap_or(applied.log_id.index));
                 if !holds.is_idle(id, applied.log_id.index) {
                     let marks =
                         behind_marks(applied.log_id.index, backlog, budget, (now, applied.bytes));
                     holds.observe(id, holds::sample(&keeper.routes, group, marks), now);
                 }
             }
+            *keeper.recent_indexes.lock() = recent_indexes;
             let held = holds.limit(disk.spare_bytes(), &backlogs);
             metrics::gauge!("flotilla_log_held_bytes").set(held.bytes as f64);
             // What one group holds must not cost the others their budgets. A hold from before a

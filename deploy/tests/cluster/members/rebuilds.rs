@@ -316,6 +316,14 @@ fn expect_data_on_the_rebuilt_replica(demo: &Demo, scale: Scale, writer: &Writer
     }
 }
 
+/// The applied index of the wiped node's new replica, and whether it votes.
+fn rebuilt_replica(demo: &Demo) -> (u64, bool) {
+    let status = demo.status_of(&demo.sender());
+    let id = status.map.groups[0].replicas.iter().find(|it| it.node == WIPED).unwrap().id;
+    let applied = status.replicas.iter().find(|it| it.replica == id).map(|it| it.applied.index);
+    (applied.unwrap_or(0), status.replicas.iter().any(|it| it.voters.contains(&id)))
+}
+
 fn rebuild_a_wiped_replica(scale: Scale) {
     let _machine = busy();
     let demo = start_rebuild(scale);
@@ -330,9 +338,7 @@ fn rebuild_a_wiped_replica(scale: Scale) {
     demo.set_rate_to_the_wiped_node("none");
     writer.trickle(scale, "the snapshot is installed", is_installed);
     writer.trickle(scale, "the replica votes", || {
-        let status = demo.status_of(&demo.sender());
-        let wiped = status.map.groups[0].replicas.iter().find(|it| it.node == WIPED).unwrap();
-        status.problems.is_empty() && status.replicas.iter().any(|it| it.voters.contains(&wiped.id))
+        rebuilt_replica(&demo).1 && demo.status_of(&demo.sender()).problems.is_empty()
     });
     let snapshots = demo.times_logged(WIPED, "receiving a snapshot");
     println!("{snapshots} snapshots, {} MiB written meanwhile", writer.bytes() / MIB);
@@ -505,6 +511,30 @@ fn a_sender_whose_disk_runs_low_gives_up_its_hold_and_refuses_no_write() {
     demo.set_rate_to_the_wiped_node("none");
     disk.give_back().unwrap();
     assert!(!demo.does(&["status", "--wait", "--timeout", "180s"]).contains("outrun"));
+    expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_new_replica_does_not_vote_while_it_lacks_few_but_large_entries() {
+    let _machine = busy();
+    let scale = Scale { data_bytes: 16 * MIB };
+    let demo = start_rebuild(scale);
+    let mut writer = Writer::new(&demo);
+    while writer.bytes() < 48 * MIB {
+        writer.write();
+    }
+    assert_eq!(demo.times_logged(WIPED, "snapshot installed"), 0);
+    writer.trickle(scale, "the snapshot is installed", || rebuilt_replica(&demo).0 > 0);
+    let (installed, _) = rebuilt_replica(&demo);
+    writer.trickle(scale, "the replica has read 4 MiB of the log", || {
+        let (applied, votes) = rebuilt_replica(&demo);
+        assert!(!votes, "it votes at entry {applied}, after a snapshot at {installed}");
+        applied >= installed + 4 * MIB / HOT_BYTES as u64
+    });
+    demo.set_rate_to_the_wiped_node("none");
+    writer.trickle(scale, "the replica votes", || rebuilt_replica(&demo).1);
     expect_data_on_the_rebuilt_replica(&demo, scale, &writer);
     demo.stop();
 }

@@ -42,10 +42,7 @@ impl GroupKeeper {
         group.raft.set_learners(&wanted).await?;
         let status = group.raft.status();
         let wanted = info.replicas.iter().map(|replica| replica.id).collect();
-        let has_log = |id: ReplicaId| {
-            let matched = status.matched(id);
-            matched > 0 && matched + VOTER_LAG_MAX >= status.last_index
-        };
+        let has_log = |id: ReplicaId| status.matched(id) >= self.caught_up_at(group, &status);
         let alive = |id: ReplicaId| {
             let mut all = info.replicas.iter().chain(&info.former);
             id == group.replica || all.any(|it| it.id == id && is_alive(map, &it.node))
@@ -57,19 +54,26 @@ impl GroupKeeper {
         tracing::info!(group = %info.id, voters = ?next, "changing the voters");
         group.raft.set_voters(&next).await
     }
+
+    /// The index at which a new replica has caught up, by entries and by bytes. Only the leader
+    /// holds the log for it, so before that a change of leaders may cost it another snapshot.
+    fn caught_up_at(&self, group: &Group, status: &RaftStatus) -> u64 {
+        let by_bytes = self.recent_indexes.lock().get(&group.context.group).copied();
+        status.last_index.saturating_sub(VOTER_LAG_MAX).max(by_bytes.unwrap_or(0)).max(1)
+    }
+
+    /// Whether a leader is sending a snapshot, or a new replica is still reading the log after it.
+    pub(super) fn is_rebuilding(&self, map: &ClusterMap, group: &Group) -> bool {
+        let status = group.raft.status();
+        let far_behind = 1..self.caught_up_at(group, &status);
+        let mut learners = status.membership.learners();
+        learners.any(|(id, it)| is_alive(map, &it.name) && far_behind.contains(&status.matched(id)))
+            || !super::snapshots(group).is_empty()
+    }
 }
 
 fn is_alive(map: &ClusterMap, node: &str) -> bool {
     map.node(node).is_some_and(|known| known.alive)
-}
-
-/// Whether a leader is sending a snapshot, or a new replica is still reading the log after it.
-pub(super) fn is_rebuilding(map: &ClusterMap, group: &Group) -> bool {
-    let status = group.raft.status();
-    let far_behind = 1..status.last_index.saturating_sub(VOTER_LAG_MAX);
-    let mut learners = status.membership.learners();
-    learners.any(|(id, it)| is_alive(map, &it.name) && far_behind.contains(&status.matched(id)))
-        || !super::snapshots(group).is_empty()
 }
 
 /// The voter that `leader` should transfer its leadership to, if any: the preferred one. A leader
