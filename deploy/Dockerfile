@@ -1,4 +1,4 @@
-# From the root of the repository: docker build -f deploy/Dockerfile -t flotilla:0.5.0 .
+# From the root of the repository: docker build -f deploy/Dockerfile -t flotilla:0.6.0 .
 # For a published port, `node --standalone` needs `--bind 0.0.0.0` and a password.
 
 FROM rust:1.95-bookworm AS build

@@ -35,8 +35,10 @@ impl FormatLevel {
     /// Adds the mark of a copy that has lost rows, and fast ranks in a key that was deleted and
     /// refilled.
     pub const FIVE: FormatLevel = FormatLevel(5);
+    /// Adds the formats of release 0.6.0.
+    pub const SIX: FormatLevel = FormatLevel(6);
     /// The level of this release.
-    pub const CURRENT: FormatLevel = FormatLevel::FIVE;
+    pub const CURRENT: FormatLevel = FormatLevel::SIX;
 
     /// Whether this is the level that an absent JSON field stands for.
     pub fn is_default(&self) -> bool {

@@ -133,27 +133,66 @@ pub enum Flaw {
     MarkClearedEarly,
 }
 
+/// The successor of [`Flaw`], which is a released type and cannot get more variants.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum LaterFlaw {
+    /// The succession of a split's child is accepted without checking the cursor of its parent.
+    SuccessionsTrusted = 64,
+    /// A copy that has lost rows is not marked.
+    IncompleteUnmarked,
+    /// A rejoining cluster keeps an expiry that the others have replaced and then collected.
+    RemovedExpiryRejoins,
+    /// The watermark of a cluster's new incarnation counts for the writes of its earlier ones.
+    WatermarkOfAnyIncarnation,
+    /// A cut-off file lacks the removals whose tombstones were collected.
+    CollectedRemovalsUnsaved,
+    /// The watermarks of a reconciliation that reaches a group before its fence are dropped.
+    EarlyWatermarksDropped,
+}
+
 #[cfg(feature = "lab")]
 thread_local! {
-    static PRESENT: Cell<u64> = const { Cell::new(0) };
+    /// One bit for each injected bug, by its discriminant.
+    static PRESENT: Cell<u128> = const { Cell::new(0) };
+}
+
+/// The bug that `FLOTILLA_FLAW` injects into a whole process, to calibrate the drill. Optimised
+/// builds ignore the variable.
+#[cfg(feature = "lab")]
+static IN_PROCESS: std::sync::LazyLock<Option<u8>> = std::sync::LazyLock::new(|| {
+    use Flaw::{FailbackDeletesFirst, FailoverUnchecked, LostStateTrusted, PeerHomesIgnored};
+    use LaterFlaw::{
+        CollectedRemovalsUnsaved, IncompleteUnmarked, RemovedExpiryRejoins,
+        WatermarkOfAnyIncarnation,
+    };
+    let name = std::env::var("FLOTILLA_FLAW").ok()?;
+    let first = [LostStateTrusted, FailbackDeletesFirst, FailoverUnchecked, PeerHomesIgnored];
+    let later = [
+        IncompleteUnmarked,
+        RemovedExpiryRejoins,
+        WatermarkOfAnyIncarnation,
+        CollectedRemovalsUnsaved,
+    ];
+    let first = first.into_iter().map(|flaw| (format!("{flaw:?}"), flaw as u8));
+    let later = later.into_iter().map(|flaw| (format!("{flaw:?}"), flaw as u8));
+    first.chain(later).find_map(|(known, bit)| (known == name).then_some(bit))
+});
+
+#[cfg(feature = "lab")]
+#[inline]
+fn has_bit(bit: u8) -> bool {
+    PRESENT.get() >> bit & 1 == 1 || (cfg!(debug_assertions) && *IN_PROCESS == Some(bit))
 }
 
 /// Whether this bug is injected on the current thread.
 #[cfg(feature = "lab")]
 #[inline]
 pub fn has(flaw: Flaw) -> bool {
-    PRESENT.get() >> flaw as u8 & 1 == 1 || (cfg!(debug_assertions) && *IN_PROCESS == Some(flaw))
+    has_bit(flaw as u8)
 }
-
-/// The bug that `FLOTILLA_FLAW` injects into a whole process, to calibrate the drill. Optimised
-/// builds ignore the variable.
-#[cfg(feature = "lab")]
-static IN_PROCESS: std::sync::LazyLock<Option<Flaw>> = std::sync::LazyLock::new(|| {
-    use Flaw::{FailbackDeletesFirst, FailoverUnchecked, LostStateTrusted, PeerHomesIgnored};
-    let name = std::env::var("FLOTILLA_FLAW").ok()?;
-    let all = [LostStateTrusted, FailbackDeletesFirst, FailoverUnchecked, PeerHomesIgnored];
-    all.into_iter().find(|flaw| format!("{flaw:?}") == name)
-});
 
 /// Always false: without the feature `lab` no bug can be injected, and the compiler removes the
 /// checks.
@@ -163,22 +202,33 @@ pub const fn has(_: Flaw) -> bool {
     false
 }
 
-/// Whether `FLOTILLA_FLAW=IncompleteUnmarked` keeps this process from marking a copy that has lost
-/// rows. [`Flaw`] is a released type, and cannot get a variant for it.
-pub fn leaves_incomplete_unmarked() -> bool {
-    cfg!(all(feature = "lab", debug_assertions))
-        && std::env::var_os("FLOTILLA_FLAW").is_some_and(|name| name == "IncompleteUnmarked")
+/// Like [`has`].
+#[doc(hidden)]
+#[cfg(feature = "lab")]
+#[inline]
+pub fn has_later(flaw: LaterFlaw) -> bool {
+    has_bit(flaw as u8)
 }
 
-/// The bit of a bug for which [`Flaw`], a released type, cannot get a variant.
-#[cfg(feature = "lab")]
-const SUCCESSIONS_TRUSTED: u64 = 1 << 63;
+/// Always false without the feature `lab`.
+#[doc(hidden)]
+#[cfg(not(feature = "lab"))]
+#[inline(always)]
+pub const fn has_later(_: LaterFlaw) -> bool {
+    false
+}
+
+/// Whether `FLOTILLA_FLAW=IncompleteUnmarked` keeps this process from marking a copy that has lost
+/// rows.
+pub fn leaves_incomplete_unmarked() -> bool {
+    has_later(LaterFlaw::IncompleteUnmarked)
+}
 
 /// Whether this thread accepts the succession of a split's child without checking the cursor of its
 /// parent.
 #[cfg(feature = "lab")]
 pub fn trusts_successions() -> bool {
-    PRESENT.get() & SUCCESSIONS_TRUSTED != 0
+    has_later(LaterFlaw::SuccessionsTrusted)
 }
 
 /// Always false without the feature `lab`.
@@ -190,7 +240,7 @@ pub const fn trusts_successions() -> bool {
 /// Injects the bug of [`trusts_successions`] on this thread while `run` runs.
 #[cfg(feature = "lab")]
 pub fn with_trusted_successions<T>(run: impl FnOnce() -> T) -> T {
-    with_bits(SUCCESSIONS_TRUSTED, run)
+    with_later(LaterFlaw::SuccessionsTrusted, run)
 }
 
 /// Injects a bug on this thread while `run` runs. For simulations only.
@@ -199,16 +249,24 @@ pub fn with<T>(flaw: Option<Flaw>, run: impl FnOnce() -> T) -> T {
     with_bits(flaw.map_or(0, |flaw| 1 << flaw as u8), run)
 }
 
+/// Like [`with`].
+#[doc(hidden)]
 #[cfg(feature = "lab")]
-fn with_bits<T>(bits: u64, run: impl FnOnce() -> T) -> T {
-    struct Restore(u64);
+pub fn with_later<T>(flaw: LaterFlaw, run: impl FnOnce() -> T) -> T {
+    with_bits(1 << flaw as u8, run)
+}
+
+/// Adds bugs to those that are injected on this thread.
+#[cfg(feature = "lab")]
+fn with_bits<T>(bits: u128, run: impl FnOnce() -> T) -> T {
+    struct Restore(u128);
     impl Drop for Restore {
         fn drop(&mut self) {
             PRESENT.set(self.0);
         }
     }
     let _restore = Restore(PRESENT.get());
-    PRESENT.set(bits);
+    PRESENT.set(PRESENT.get() | bits);
     run()
 }
 
@@ -221,5 +279,12 @@ mod tests {
         assert!(!has(Flaw::GcClosed));
         assert!(with(Some(Flaw::GcClosed), || has(Flaw::GcClosed) && !has(Flaw::NoLow)));
         assert!(!has(Flaw::GcClosed));
+    }
+
+    #[test]
+    fn a_later_bug_is_no_earlier_one_and_outlasts_an_inner_closure() {
+        let later = LaterFlaw::SuccessionsTrusted;
+        assert!(with_later(later, || with(None, || has_later(later) && !has(Flaw::GcClosed))));
+        assert!(!with(Some(Flaw::GcClosed), || has_later(later)));
     }
 }
