@@ -4,6 +4,8 @@
 pub mod acked_survives;
 pub mod bounded;
 pub mod converge;
+#[doc(hidden)]
+pub mod exactly_once;
 pub mod linearizable;
 pub mod no_resurrection;
 pub mod origin_order;

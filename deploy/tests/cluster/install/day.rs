@@ -3,7 +3,6 @@
 
 mod application;
 mod deployment;
-mod history;
 mod phase;
 
 use crate::harness::{Demo, Redis, RedisServer, Server, alone, client, path, send, words};

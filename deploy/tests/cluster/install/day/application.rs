@@ -4,9 +4,9 @@
 //! reads its last acknowledged one. Wrong replies fail the test at its end, which lists all.
 
 use super::deployment::NODES;
-use super::history::{self, WriteOutcome};
 use super::phase::{Access, Phase};
 use crate::harness::{Demo, Load, Redis, Rounds, TIMEOUT, ensure, eventually, show};
+use flotilla_chaos::checkers::exactly_once::{self, WriteOutcome};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -86,7 +86,7 @@ impl Application {
             let [list, count] = client.keys();
             let text = redis.call(&["LRANGE", &list, "0", "-1"]);
             let found: Vec<usize> = text.split_whitespace().map(|it| it.parse().unwrap()).collect();
-            assert_eq!(history::check(&client.record().outcomes, &found), Ok(()), "{list}");
+            assert_eq!(exactly_once::check(&client.record().outcomes, &found), Ok(()), "{list}");
             let scripts = found.iter().filter(|number| uses_script(**number)).count();
             assert_eq!(redis.call(&["GET", &count]), scripts.to_string(), "{count}");
         }
