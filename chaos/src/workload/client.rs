@@ -2,6 +2,7 @@
 
 use super::choice::Chooser;
 use super::{Ended, Shared};
+use crate::checkers::exactly_once;
 use crate::history::{Answer, Op, Record};
 use crate::resp::{Client, RespError, Value};
 use rand::rngs::SmallRng;
@@ -15,13 +16,6 @@ use tokio_util::sync::CancellationToken;
 const OPERATIONS_PER_NODE: u32 = 50;
 /// Pause after no node could be reached or it refused, so that an outage is not a busy loop.
 const REFUSED_PAUSE: Duration = Duration::from_millis(10);
-
-/// Errors that say that the command was not executed.
-const NOT_APPLIED: &[&str] =
-    &["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY", "NOREPLICAS", "MOVED", "ASK"];
-
-/// The prefix of the error for a write to a nearly full disk.
-pub(crate) const DISK_FULL: &str = "ERR the disk is nearly full";
 
 /// Runs until stopped; the operation in flight is finished.
 pub(super) async fn run(shared: Arc<Shared>, number: u32, stop: CancellationToken) {
@@ -154,11 +148,9 @@ pub(super) fn understand(op: &Op, reply: Value) -> Outcome {
 /// What an error means.
 pub(super) fn error_means(error: &[u8]) -> Outcome {
     let text = String::from_utf8_lossy(error);
-    let prefix = text.split(' ').next().unwrap_or_default();
-    match prefix {
-        "UNKNOWN" => Outcome::Unknown,
-        prefix if NOT_APPLIED.contains(&prefix) => Outcome::Refused,
-        _ if text.starts_with(DISK_FULL) => Outcome::Refused,
+    match exactly_once::Outcome::of_error(&text) {
+        exactly_once::Outcome::Unknown => Outcome::Unknown,
+        exactly_once::Outcome::Refused => Outcome::Refused,
         _ => Outcome::Unexpected(text.into_owned()),
     }
 }

@@ -26,7 +26,6 @@ mod tests;
 
 pub use bulk::{Bulk, text};
 pub use choice::Family;
-pub(crate) use client::DISK_FULL;
 pub use door::Doorway;
 pub(crate) use door::words;
 pub use gate::{Gate, Pass, Shut};

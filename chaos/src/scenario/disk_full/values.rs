@@ -1,7 +1,8 @@
 //! The large values that fill the disks, and the small ones that are read all the while.
 
+use crate::checkers::exactly_once::DISK_FULL;
 use crate::resp::{Client, RespError, Value};
-use crate::workload::{Bulk, DISK_FULL, text};
+use crate::workload::{Bulk, text};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

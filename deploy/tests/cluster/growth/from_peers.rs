@@ -3,6 +3,7 @@
 use crate::harness::{
     Demo, Load, Redis, Rounds, busy, ensure, eventually, light, refuses, run, send, show, words,
 };
+use flotilla_chaos::checkers::exactly_once::Outcome;
 use std::time::Duration;
 
 const CREATE: &str = "namespace create default --from-peers --partitions 4 --replicas 1";
@@ -57,9 +58,7 @@ pub fn count(addresses: [String; 2], rounds: Rounds) -> u64 {
         let reply = eventually("a region accepts the write", || {
             let reply = client.try_call(&["INCR", "counter"]);
             if let Err(error) = &reply {
-                let is_unknown =
-                    ["UNKNOWN", "outcome unknown"].iter().any(|it| error.starts_with(it));
-                unknown += u64::from(is_unknown);
+                unknown += u64::from(Outcome::of_error(error) == Outcome::Unknown);
                 at = 1 - at;
                 client = Redis::new(&addresses[at]);
             }

@@ -7,7 +7,7 @@
 //!   standby is in two regions, so no wipe excuses its loss. If there are only two, it counts as
 //!   confirmed by `WAITDC`.
 
-use crate::checkers::Violation;
+use crate::checkers::{Violation, exactly_once};
 use crate::resp::Value;
 use crate::scenario::drill::check::{History, Write};
 use crate::scenario::drill::names::Name;
@@ -37,12 +37,14 @@ impl Outcome {
         let outcomes = replies.iter().map(|reply| match reply {
             Value::Int(value) => Outcome::Acknowledged(*value),
             Value::Array(results) => Outcome::of(results),
-            Value::Error(_) => match reply.text().unwrap_or_default().split(' ').next() {
-                Some("TRYAGAIN" | "NOREPLICAS" | "LOADING" | "EXECABORT") => Outcome::NotApplied,
-                Some("READONLY") => Outcome::ReadOnly,
-                Some("UNKNOWN") => Outcome::Unknown,
-                _ => Outcome::Other,
-            },
+            Value::Error(line) if line.starts_with(b"READONLY") => Outcome::ReadOnly,
+            Value::Error(line) => {
+                match exactly_once::Outcome::of_error(&String::from_utf8_lossy(line)) {
+                    exactly_once::Outcome::Refused => Outcome::NotApplied,
+                    exactly_once::Outcome::Unknown => Outcome::Unknown,
+                    _ => Outcome::Other,
+                }
+            }
             _ => Outcome::Other,
         });
         outcomes.fold(Outcome::Other, |last, next| match last {

@@ -6,7 +6,7 @@
 use super::deployment::NODES;
 use super::phase::{Access, Phase};
 use crate::harness::{Demo, Load, Redis, Rounds, TIMEOUT, ensure, eventually, show};
-use flotilla_chaos::checkers::exactly_once::{self, WriteOutcome};
+use flotilla_chaos::checkers::exactly_once::{self, Outcome};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -67,7 +67,7 @@ impl Application {
         let client = self.clients.iter().find(|client| client.node == node).expect("a client");
         eventually(&format!("{node} refuses a write"), || {
             let last = client.record().outcomes.last().copied();
-            ensure(last == Some(WriteOutcome::Refused), last)
+            ensure(last == Some(Outcome::Refused), last)
         });
     }
 
@@ -121,7 +121,7 @@ struct Client {
 /// What a client has seen.
 #[derive(Default)]
 struct Record {
-    outcomes: Vec<WriteOutcome>,
+    outcomes: Vec<Outcome>,
     /// How often each error or stale read has occurred.
     errors: BTreeMap<(Phase, Access, String), usize>,
     good_rounds: usize,
@@ -143,7 +143,7 @@ impl Client {
             let number = round as usize;
             let outcome = self.append(&mut redis, number);
             self.record().outcomes.push(outcome);
-            if let WriteOutcome::Acknowledged(index) = outcome {
+            if let Outcome::Acknowledged(index) = outcome {
                 acknowledged = Some((index, number));
             }
             let Some((index, last)) = acknowledged else { continue };
@@ -154,7 +154,7 @@ impl Client {
         }
     }
 
-    fn append(&self, redis: &mut Redis, number: usize) -> WriteOutcome {
+    fn append(&self, redis: &mut Redis, number: usize) -> Outcome {
         let ([list, count], element) = (self.keys(), number.to_string());
         let reply = if uses_script(number) {
             redis.try_call(&["EVAL", SCRIPT, "2", &list, &count, &element])
@@ -162,9 +162,9 @@ impl Client {
             redis.try_call(&["RPUSH", &list, &element])
         };
         match reply {
-            Ok(length) => WriteOutcome::Acknowledged(show(&length).parse::<usize>().unwrap() - 1),
+            Ok(length) => Outcome::Acknowledged(show(&length).parse::<usize>().unwrap() - 1),
             Err(error) => {
-                let outcome = WriteOutcome::of_error(&error);
+                let outcome = Outcome::of_error(&error);
                 self.count_error(Access::Write, error);
                 outcome
             }

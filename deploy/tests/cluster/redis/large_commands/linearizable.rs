@@ -8,6 +8,7 @@
 
 use super::{address, fill};
 use crate::harness::{Demo, Load, Rounds, TIMEOUT, busy, eventually, show};
+use flotilla_chaos::checkers::exactly_once::Outcome;
 use flotilla_chaos::checkers::linearizable::check;
 use flotilla_chaos::history::{Answer, Op, Record, Recorder};
 use flotilla_chaos::resp::{Client, Value};
@@ -62,12 +63,11 @@ impl Session<'_> {
             None if call.replies.is_none() => {}
             None => self.client = Some(client),
             Some(line) if line == "ERR no such key" => {}
-            Some(line) if line.starts_with("UNKNOWN") => call.replies = None,
-            Some(line) => {
-                let refusals = ["TRYAGAIN", "CLUSTERDOWN", "LOADING"];
-                assert!(refusals.iter().any(|it| line.starts_with(it)), "{lines:?}: {line}");
-                return None;
-            }
+            Some(line) => match Outcome::of_error(&line) {
+                Outcome::Unknown => call.replies = None,
+                Outcome::Refused => return None,
+                _ => panic!("{lines:?}: {line}"),
+            },
         }
         Some(call)
     }
