@@ -33,6 +33,7 @@ mod server;
 mod status;
 mod tools;
 mod wait;
+mod writers;
 
 pub use client::{Redis, refuses, run, select, send, show, words};
 pub use connection::{Connection, Reply};
@@ -50,3 +51,4 @@ pub use retries::LEVEL_UNKNOWN;
 pub use server::{Server, client};
 pub use tools::{binary, flotilla, json, output_text, redis_cli, refused, succeeds};
 pub use wait::{TIMEOUT, ensure, eventually, moment};
+pub use writers::{Ack, CheckedWriters};

@@ -1,11 +1,10 @@
 //! Automatic failover and `--wait-regions`, with real clusters and a witness.
 
 use crate::harness::{
-    Demo, Load, Redis, Rounds, TAKEOVER, alone, busy, eventually, failover_status, home_epoch,
-    output_text, show,
+    Ack, CheckedWriters, Demo, Redis, TAKEOVER, alone, busy, eventually, failover_status,
+    home_epoch, output_text,
 };
 use serde_json::Value as Json;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 impl Demo {
@@ -16,73 +15,26 @@ impl Demo {
     fn epoch(&self, cluster: &str) -> u64 {
         home_epoch(&self.state, cluster)
     }
-}
 
-/// An acknowledged increment.
-#[derive(Debug, Clone, Copy)]
-struct Ack {
-    cluster: &'static str,
-    value: u64,
-    sent: Instant,
-    at: Instant,
-}
-
-/// Clients that increment one counter in every cluster, whether it is the home or not.
-pub struct Writers {
-    acks: Arc<Mutex<Vec<Ack>>>,
-    _load: Load,
-}
-
-impl Writers {
-    pub fn start(demo: &Demo, clusters: &[&'static str]) -> Writers {
-        Writers::start_with(clusters, |cluster| demo.redis(cluster, 0))
+    pub fn write_in(&self, clusters: &[&'static str]) -> CheckedWriters {
+        write_in(clusters, |cluster| self.redis(cluster, 0))
     }
 
-    pub fn start_with(clusters: &[&'static str], connect: impl Fn(&str) -> Redis) -> Writers {
-        let acks = Arc::<Mutex<Vec<Ack>>>::default();
-        let clients = clusters.iter().chain(clusters).map(|&it| (connect(it), it, acks.clone()));
-        let load = Load::start(clients, |(redis, cluster, acks), rounds| {
-            increment(redis, cluster, &acks, rounds);
-        });
-        Writers { acks, _load: load }
-    }
-
-    fn acks(&self) -> Vec<Ack> {
-        self.acks.lock().unwrap().clone()
-    }
-
-    /// The first write that a cluster which `is_meant` acknowledges after `since`.
-    fn next(&self, since: Instant, is_meant: impl Fn(&str) -> bool) -> Ack {
-        eventually("a write is acknowledged", || {
-            let found = self.acks().into_iter().find(|it| it.at > since && is_meant(it.cluster));
-            found.ok_or("none".into())
-        })
-    }
-
-    /// Waits while writes must go on.
-    pub fn continue_for(&self, time: Duration, home: &str) {
-        self.next(Instant::now() + time, |cluster| cluster == home);
-    }
-
-    /// A lost write, or two writers at once, would return some value twice.
-    pub fn assert_no_value_repeats(&self) {
-        let mut acks = self.acks();
-        acks.sort_by_key(|ack| ack.value);
-        for pair in acks.windows(2) {
-            assert!(pair[0].value < pair[1].value, "{pair:?}");
-        }
+    /// Stops the writers. The clusters must then be equal, and agree with every reply.
+    pub fn verify_writes(&self, writers: CheckedWriters) {
+        let writes = writers.stop();
+        self.verify_equal();
+        writes.check(&mut self.redis("east", 0));
     }
 }
 
-fn increment(mut redis: Redis, cluster: &'static str, acks: &Mutex<Vec<Ack>>, rounds: Rounds) {
-    for _ in rounds {
-        let sent = Instant::now();
-        if let Ok(value) = redis.try_call(&["INCR", "n"]) {
-            let value = show(&value).parse().unwrap();
-            acks.lock().unwrap().push(Ack { cluster, value, sent, at: Instant::now() });
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
+/// The errors that a write may get while a home moves or a region returns.
+const FAILING_OVER: &[&str] = &["READONLY ", "TRYAGAIN ", "UNKNOWN ", "NOREPLICAS ", "LOADING "];
+
+/// Starts clients that write the same keys in every cluster, whether it is the home or not.
+pub fn write_in(clusters: &[&'static str], connect: impl Fn(&str) -> Redis) -> CheckedWriters {
+    let connections = clusters.iter().chain(clusters).map(|&cluster| (cluster, connect(cluster)));
+    CheckedWriters::start("failover", None, connections, FAILING_OVER)
 }
 
 /// The ways to lose a region, and to get it back.
@@ -98,7 +50,12 @@ pub const ISOLATED: usize = 0;
 pub const KILLED: usize = 1;
 
 /// Loses the home and brings it back. Returns the new home, and how long no client could write.
-pub fn lose(demo: &Demo, writers: &Writers, home: &str, way: usize) -> (&'static str, Duration) {
+pub fn lose(
+    demo: &Demo,
+    writers: &CheckedWriters,
+    home: &str,
+    way: usize,
+) -> (&'static str, Duration) {
     let (fault, repair) = LOSSES[way % LOSSES.len()];
     demo.is_protected(home);
     writers.continue_for(Duration::from_millis(300), home);
@@ -129,11 +86,9 @@ fn a_cut_off_home_stops_before_its_standby_takes_over_and_no_write_is_lost() {
     demo.redis("east", 0).call(&["SET", "k", "v"]);
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "v", "the reply has waited for west");
 
-    let writers = Writers::start(&demo, &["east", "west"]);
+    let writers = demo.write_in(&["east", "west"]);
     assert_eq!(lose(&demo, &writers, "east", ISOLATED).0, "west");
-    writers.assert_no_value_repeats();
-    drop(writers);
-    demo.verify_equal();
+    demo.verify_writes(writers);
     demo.stop();
 }
 
@@ -141,24 +96,25 @@ fn lose_regions(options: &[&str], rounds: usize) {
     let _machine = alone();
     let demo = Demo::start(&["--witness", "--nodes", "1"]);
     demo.automate(options);
-    let (writers, mut home, mut pauses) =
-        (Writers::start(&demo, &["east", "west"]), "east", Vec::new());
+    let (writers, mut home, mut pauses) = (demo.write_in(&["east", "west"]), "east", Vec::new());
     for round in 0..rounds {
         let (next, pause) = lose(&demo, &writers, home, round);
         println!("{:?} {home}: writes again after {pause:.1?}", LOSSES[round % LOSSES.len()].0);
         home = next;
         pauses.push(pause);
     }
-    if !options.is_empty() {
-        writers.assert_no_value_repeats();
-    }
     pauses.sort();
     let (median, longest, writes) = (pauses[rounds / 2], pauses[rounds - 1], writers.acks().len());
     println!("{rounds} losses, {writes} writes: median {median:.1?}, longest {longest:.1?}");
     assert!(longest < Duration::from_secs(10), "{pauses:?}");
     assert_eq!(demo.epoch(home), rounds as u64 + 1, "each loss has moved the home once");
-    drop(writers);
-    demo.verify_equal();
+    if options.is_empty() {
+        let writes = writers.stop();
+        demo.verify_equal();
+        writes.check_despite_losses(&mut demo.redis(home, 0));
+    } else {
+        demo.verify_writes(writers);
+    }
     demo.stop();
 }
 
@@ -180,7 +136,7 @@ fn the_loss_of_any_one_process_or_link_moves_no_home() {
     let _machine = alone();
     let demo = Demo::start_colocated(&["--witness"]);
     demo.automate(&["--wait-regions", "1"]);
-    let writers = Writers::start(&demo, &["east", "west"]);
+    let writers = demo.write_in(&["east", "west"]);
     for (name, _) in demo.pids().iter().filter(|(name, _)| !name.starts_with("west-n")) {
         demo.ctl(&["kill", name]);
         // The clients are connected to the first node.
@@ -205,8 +161,7 @@ fn the_loss_of_any_one_process_or_link_moves_no_home() {
         demo.is_protected("east");
     }
     assert_eq!([demo.epoch("east"), demo.epoch("west")], [1, 1]);
-    writers.assert_no_value_repeats();
-    drop(writers);
+    demo.verify_writes(writers);
     demo.stop();
 }
 
@@ -299,7 +254,7 @@ fn a_flapping_uplink_moves_the_home_once() {
     let _machine = alone();
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
     demo.automate(&["--wait-regions", "1"]);
-    let writers = Writers::start(&demo, &["east", "west"]);
+    let writers = demo.write_in(&["east", "west"]);
     for down_ms in [500, 2_000, 2_800, 3_200, 3_600, 6_000, 1_000, 5_000] {
         demo.ctl(&["isolate", "east"]);
         std::thread::sleep(Duration::from_millis(down_ms));
@@ -309,8 +264,7 @@ fn a_flapping_uplink_moves_the_home_once() {
     demo.is_protected("west");
     let acks = writers.acks();
     assert_eq!(acks.windows(2).filter(|pair| pair[0].cluster != pair[1].cluster).count(), 1);
-    writers.assert_no_value_repeats();
-    drop(writers);
+    demo.verify_writes(writers);
     demo.stop();
 }
 
@@ -321,13 +275,11 @@ fn three_clusters_need_no_witness() {
     let names = ["east", "west", "north"];
     let demo = Demo::start_colocated(&["--nodes", "1", "--datacenters", &names.join(",")]);
     demo.automate(&["--wait-regions", "1"]);
-    let writers = Writers::start(&demo, &names);
+    let writers = demo.write_in(&names);
     let (home, pause) = lose(&demo, &writers, "east", KILLED);
     println!("{home} writes after {pause:.1?}");
     demo.moves_home(&["switchover", "--to", "east"]);
     writers.continue_for(Duration::ZERO, "east");
-    writers.assert_no_value_repeats();
-    drop(writers);
-    demo.verify_equal();
+    demo.verify_writes(writers);
     demo.stop();
 }

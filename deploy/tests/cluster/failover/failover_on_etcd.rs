@@ -1,6 +1,6 @@
 //! Automatic failover with several PDs on etcd in each region, and during a switchover.
 
-use crate::failover::automatic::Writers;
+use crate::failover::automatic::write_in;
 use crate::harness::{
     Demo, Process, Redis, TAKEOVER, alone, await_protection, binary, eventually, free_ports,
     home_epoch, metric, show, succeeds,
@@ -174,7 +174,7 @@ fn a_lost_pd_leader_moves_no_home_and_a_region_lost_with_its_etcd_returns() {
     site.does("status --wait");
     site.does("namespace home default east --auto --wait-regions 1");
     await_protection(&state, "east");
-    let writers = Writers::start_with(&REGIONS, |region| site.redis(region));
+    let writers = write_in(&REGIONS, |region| site.redis(region));
 
     for region in REGIONS {
         let leader = site.leading_pd(region);
@@ -191,10 +191,10 @@ fn a_lost_pd_leader_moves_no_home_and_a_region_lost_with_its_etcd_returns() {
     site.start("east");
     await_protection(&state, "west");
     writers.continue_for(BRIEFLY, "west");
-    writers.assert_no_value_repeats();
-    drop(writers);
+    let writes = writers.stop();
     site.does("status --wait");
     site.does("verify");
+    writes.check(&mut site.redis("west"));
     assert_eq!(epochs(), [2, 2]);
 }
 
@@ -202,7 +202,7 @@ fn a_lost_pd_leader_moves_no_home_and_a_region_lost_with_its_etcd_returns() {
 fn lose_home_in_switchover(has_closed: bool) {
     let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
     demo.automate(&["--wait-regions", "1"]);
-    let writers = Writers::start(&demo, &REGIONS);
+    let writers = demo.write_in(&REGIONS);
     demo.ctl(&["wan", "east", "west", "--rtt", "800ms"]);
     writers.continue_for(Duration::from_secs(3), "east");
     demo.is_protected("east");
@@ -230,9 +230,7 @@ fn lose_home_in_switchover(has_closed: bool) {
     demo.ctl(&["restart", "east"]);
     demo.is_protected("west");
     writers.continue_for(BRIEFLY, "west");
-    writers.assert_no_value_repeats();
-    drop(writers);
-    demo.verify_equal();
+    demo.verify_writes(writers);
     demo.stop();
 }
 

@@ -7,23 +7,20 @@ mod followers;
 mod homes;
 
 use crate::harness::{
-    Demo, LEVEL_UNKNOWN, Load, Process, Redis, Rounds, binary, busy, eventually, free_ports, light,
-    output_text, runs, show, signal,
+    CheckedWriters, Demo, LEVEL_UNKNOWN, Process, Redis, binary, busy, eventually, free_ports,
+    light, output_text, runs, signal,
 };
 use flotilla_chaos::resp::Value;
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 const CLUSTERS: [&str; 2] = ["east", "west"];
 /// Writes that every writer must complete between two restarts.
-const WRITES_PER_STEP: u64 = 10;
-/// Keeps the writers from taking the cores that the two clusters need.
-const WRITE_PAUSE: Duration = Duration::from_millis(10);
+const WRITES_PER_STEP: usize = 20;
+/// A released node may fail the writes that are in flight as it stops.
+const RESTARTING: &[&str] = &["LOADING ", "TRYAGAIN ", "UNKNOWN "];
 
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('SET', KEYS[1], 'v')", "1", "scripted"];
 const STREAM: &[&str] = &["XADD", "stream", "*", "field", "value"];
@@ -106,96 +103,23 @@ impl Installation {
     }
 }
 
-/// Adds members to a set and increments a counter through one node, and records the outcomes.
-struct Writer {
-    cluster: &'static str,
-    node: usize,
-    /// The namespace to select instead of `default`.
+/// Starts a client of one node, with keys of its own.
+fn writer(
+    demo: &Demo,
+    (cluster, node): (&'static str, usize),
     namespace: Option<&'static str>,
-    /// Whether the namespace has a home, outside of which writes are refused.
-    has_home: bool,
-    acknowledged: AtomicU64,
+    allowed: &'static [&'static str],
+) -> CheckedWriters {
+    let connection = (cluster, demo.redis(cluster, node));
+    CheckedWriters::start(&format!("{cluster}:{node}"), namespace, [connection], allowed)
 }
 
-/// What a writer's keys must hold.
-struct Written {
-    members: Vec<String>,
-    /// An increment without a reply may have been applied.
-    counter: Range<u64>,
-}
-
-impl Writer {
-    fn new(cluster: &'static str, node: usize) -> Writer {
-        Writer { cluster, node, namespace: None, has_home: false, acknowledged: AtomicU64::new(0) }
-    }
-
-    fn select(&self, redis: &mut Redis) -> Result<(), String> {
-        self.namespace.map_or(Ok(()), |name| redis.try_call(&["SELECT", name]).map(drop))
-    }
-
-    fn key(&self, kind: &str) -> String {
-        format!("{kind}:{}:{}", self.cluster, self.node)
-    }
-
-    fn run(&self, demo: &Demo, rounds: Rounds) -> Written {
-        let mut redis = demo.redis(self.cluster, self.node);
-        let succeeds = |redis: &mut Redis, args: &[&str]| match redis.send(args) {
-            Ok(reply @ Value::Error(_)) => {
-                // A released node may fail the writes that are in flight as it stops.
-                let error = show(&reply);
-                let passes =
-                    ["LOADING", "TRYAGAIN", "UNKNOWN"].iter().any(|it| error.starts_with(it));
-                let is_standby = self.has_home && error.starts_with("READONLY");
-                assert!(passes || is_standby, "{args:?}: {error}");
-                false
-            }
-            reply => reply.is_ok(),
-        };
-        let mut written = Written { members: Vec::new(), counter: 0..1 };
-        for n in rounds {
-            std::thread::sleep(WRITE_PAUSE);
-            // The connection may be a new one.
-            if self.select(&mut redis).is_err()
-                || !succeeds(&mut redis, &["SADD", &self.key("set"), &n.to_string()])
-            {
-                continue;
-            }
-            written.members.push(n.to_string());
-            written.counter.start +=
-                u64::from(succeeds(&mut redis, &["INCR", &self.key("counter")]));
-            written.counter.end += 1;
-            self.acknowledged.fetch_add(1, Ordering::SeqCst);
-        }
-        written
-    }
-
-    fn makes_progress(&self) {
-        let goal = self.acknowledged.load(Ordering::SeqCst) + WRITES_PER_STEP;
-        eventually("a client writes", || match self.acknowledged.load(Ordering::SeqCst) {
-            count if count >= goal => Ok(()),
-            count => Err(format!("{count} of {goal} through {}", self.key("node"))),
-        });
-    }
-
-    fn lost_nothing(&self, written: &Written, redis: &mut Redis) {
-        self.select(redis).unwrap();
-        let members = redis.call(&["SMEMBERS", &self.key("set")]);
-        let members: std::collections::BTreeSet<&str> = members.split(' ').collect();
-        let lost: Vec<_> = written.members.iter().filter(|it| !members.contains(&***it)).collect();
-        assert!(lost.is_empty(), "{} lacks {lost:?}", self.key("set"));
-        let counter: u64 = redis.call(&["GET", &self.key("counter")]).parse().expect("a number");
-        assert!(written.counter.contains(&counter), "{counter} is not in {:?}", written.counter);
-    }
-}
-
-/// Runs `steps` beside the writers. The clusters must then be equal, with every acknowledged write.
-fn under_load(demo: &Demo, writers: &[Writer], steps: impl FnOnce()) {
-    let written = Load::during(writers, |writer, rounds| writer.run(demo, rounds), steps);
+/// Stops the writers. The clusters must then be equal, and agree with every reply.
+fn verify_writes(demo: &Demo, writers: impl IntoIterator<Item = CheckedWriters>) {
+    let writes = Vec::from_iter(writers.into_iter().map(CheckedWriters::stop));
     demo.verify_equal();
     for cluster in CLUSTERS {
-        for (writer, written) in writers.iter().zip(&written) {
-            writer.lost_nothing(written, &mut demo.redis(cluster, 0));
-        }
+        writes.iter().for_each(|writes| writes.check(&mut demo.redis(cluster, 0)));
     }
 }
 
@@ -259,34 +183,33 @@ fn a_rolling_upgrade_from_the_first_release_loses_nothing() {
     let site = Installation::start(&released, &["--rtt", "10ms"]);
     let demo = &site.demo;
     let writers = [("east", 0), ("east", 1), ("west", 1), ("west", 2)]
-        .map(|(cluster, node)| Writer::new(cluster, node));
+        .map(|node| writer(demo, node, None, RESTARTING));
+    let clients_write = || writers.iter().for_each(|writer| writer.advance(WRITES_PER_STEP));
     let restart = |name: &str| {
         site.restart(name);
-        writers.iter().for_each(Writer::makes_progress);
+        clients_write();
     };
-    under_load(demo, &writers, || {
-        writers.iter().for_each(Writer::makes_progress);
-        install(Path::new(binary()), &site.program);
-        upgrade_east(&site, &released, &restart);
+    clients_write();
+    install(Path::new(binary()), &site.program);
+    upgrade_east(&site, &released, &restart);
 
-        site.demo.status_says("cluster `west` is at format level 1");
-        let mut east = demo.redis("east", 0);
-        east.becomes_despite(SCRIPT, "OK", &["format level"]);
-        assert_eq!(east.call(&["WAITDC", "west", "60000"]), "1", "a released peer confirms too");
-        is_refused(&mut east, STREAM, LINKED_CLUSTERS);
-        let error =
-            east.try_call(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'f', 'v')", "1", "s"]);
-        assert!(error.unwrap_err().contains(LINKED_CLUSTERS));
-        demo.redis("west", 0).becomes(&["GET", "scripted"], "v");
+    site.demo.status_says("cluster `west` is at format level 1");
+    let mut east = demo.redis("east", 0);
+    east.becomes_despite(SCRIPT, "OK", &["format level"]);
+    assert_eq!(east.call(&["WAITDC", "west", "60000"]), "1", "a released peer confirms too");
+    is_refused(&mut east, STREAM, LINKED_CLUSTERS);
+    let error = east.try_call(&["EVAL", "redis.call('XADD', KEYS[1], '*', 'f', 'v')", "1", "s"]);
+    assert!(error.unwrap_err().contains(LINKED_CLUSTERS));
+    demo.redis("west", 0).becomes(&["GET", "scripted"], "v");
 
-        for kind in ["pd", "nodes", "syncers"] {
-            site.members("west", kind).iter().for_each(|name| restart(name));
-        }
-        for cluster in CLUSTERS {
-            let mut redis = demo.redis(cluster, 0);
-            redis.accepts(STREAM, LEVEL_UNKNOWN);
-        }
-    });
+    for kind in ["pd", "nodes", "syncers"] {
+        site.members("west", kind).iter().for_each(|name| restart(name));
+    }
+    for cluster in CLUSTERS {
+        let mut redis = demo.redis(cluster, 0);
+        redis.accepts(STREAM, LEVEL_UNKNOWN);
+    }
+    verify_writes(demo, writers);
 
     for cluster in CLUSTERS {
         assert_eq!(demo.redis(cluster, 0).call(&["XLEN", "stream"]), "2");

@@ -3,8 +3,11 @@
 //! It moves in both directions: by switchover from 0.2.0 on, and by automatic failover from 0.3.0
 //! on.
 
-use super::{CLUSTERS, Installation, THIS_CLUSTER, Writer, install, released_binary, under_load};
-use crate::failover::automatic::{ISOLATED, KILLED, Writers, lose};
+use super::{
+    CLUSTERS, Installation, RESTARTING, THIS_CLUSTER, WRITES_PER_STEP, install, released_binary,
+    verify_writes, writer,
+};
+use crate::failover::automatic::{ISOLATED, KILLED, lose};
 use crate::harness::{Demo, Redis, alone, binary, eventually, output_text};
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
@@ -16,6 +19,8 @@ const CURRENT: u64 = FormatLevel::CURRENT.0 as u64;
 const DEMO: [&str; 4] = ["--partitions", "2", "--rtt", "10ms"];
 /// A namespace that both regions write. `default` has a home.
 const SHARED: &str = "shared";
+/// The errors of a restart, and that of a standby.
+const WITH_HOME: &[&str] = &["LOADING ", "TRYAGAIN ", "UNKNOWN ", "READONLY "];
 /// Needs format level 4 in its own cluster.
 const MSETEX: &[&str] = &["MSETEX", "1", "expiring", "v", "EX", "9000"];
 /// Needs format level 5 at every voter.
@@ -98,57 +103,53 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
     let has_witness = demo.pids().iter().any(|(name, _)| name == "witness");
     let copy_name = "c".repeat(LENGTH);
     let copy = ["COPY", "list", copy_name.as_str()];
-    let writers = Vec::from_iter(CLUSTERS.into_iter().flat_map(|cluster| {
-        [
-            Writer { has_home: true, ..Writer::new(cluster, 1) },
-            Writer { namespace: Some(SHARED), ..Writer::new(cluster, 2) },
-        ]
-    }));
     await_levels(demo, [level, level]);
 
-    under_load(demo, &writers, || {
-        let counters = Writers::start(demo, &CLUSTERS);
-        let clients_write = |home: &str| {
-            let allowed = writers.iter().filter(|it| !it.has_home || it.cluster == home);
-            allowed.for_each(Writer::makes_progress);
-            counters.continue_for(Duration::ZERO, home);
-            counters.assert_no_value_repeats();
-        };
-        let switch_to = |home: &str| {
-            demo.moves_home(&["switchover", "--to", home]);
-            clients_write(home);
-        };
-        clients_write("east");
-        install(Path::new(binary()), &site.program);
-        if has_witness {
+    let at_home = CLUSTERS.map(|cluster| writer(demo, (cluster, 1), None, WITH_HOME));
+    let everywhere = CLUSTERS.map(|cluster| writer(demo, (cluster, 2), Some(SHARED), RESTARTING));
+    let contending = demo.write_in(&CLUSTERS);
+    let clients_write = |home: &str| {
+        let allowed = at_home.iter().zip(CLUSTERS).filter(|(_, cluster)| *cluster == home);
+        for writer in allowed.map(|(writer, _)| writer).chain(&everywhere) {
+            writer.advance(WRITES_PER_STEP);
+        }
+        contending.continue_for(Duration::ZERO, home);
+    };
+    let switch_to = |home: &str| {
+        demo.moves_home(&["switchover", "--to", home]);
+        clients_write(home);
+    };
+    clients_write("east");
+    install(Path::new(binary()), &site.program);
+    if has_witness {
+        demo.wait_healthy();
+        site.restart("witness");
+        demo.is_protected("east");
+    }
+    upgrade_region(site, "east", level, || clients_write("east"));
+    site.demo.status_says(&format!("cluster `west` is at format level {level}"));
+    if level < 4 {
+        assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
+    }
+
+    switch_to("west");
+    if has_witness {
+        // West is not killed, because it would restart from the new binary.
+        for (home, loss, standby) in [("west", ISOLATED, "east"), ("east", KILLED, "west")] {
+            assert_eq!(lose(demo, &contending, home, loss).0, standby);
             demo.wait_healthy();
-            site.restart("witness");
-            demo.is_protected("east");
+            clients_write(standby);
         }
-        upgrade_region(site, "east", level, || clients_write("east"));
-        site.demo.status_says(&format!("cluster `west` is at format level {level}"));
-        if level < 4 {
-            assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
-        }
+    }
+    switch_to("east");
+    await_levels(demo, [CURRENT, level]);
 
-        switch_to("west");
-        if has_witness {
-            // West is not killed, because it would restart from the new binary.
-            for (home, loss, standby) in [("west", ISOLATED, "east"), ("east", KILLED, "west")] {
-                assert_eq!(lose(demo, &counters, home, loss).0, standby);
-                demo.wait_healthy();
-                clients_write(standby);
-            }
-        }
-        switch_to("east");
-        await_levels(demo, [CURRENT, level]);
-
-        upgrade_region(site, "west", level, || clients_write("east"));
-        await_levels(demo, [CURRENT, CURRENT]);
-        if has_witness {
-            demo.is_protected("east");
-        }
-    });
+    upgrade_region(site, "west", level, || clients_write("east"));
+    await_levels(demo, [CURRENT, CURRENT]);
+    if has_witness {
+        demo.is_protected("east");
+    }
+    verify_writes(demo, at_home.into_iter().chain(everywhere).chain([contending]));
 
     let copied = shared(demo, "east").accepts(&copy, &["would write more than"]);
     assert_eq!(copied, "1");
