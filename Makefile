@@ -149,7 +149,7 @@ chaos: $(LAB_BUILD) ## injects faults into two clusters for MINUTES, from SEED
 hunt: $(LAB_BUILD) ## does the same with three clusters of two syncers each
 	@$(LAB_BINARY) chaos --minutes $(MINUTES) --datacenters a,b,c --syncers 2 $(if $(SEED),--seed $(SEED))
 
-drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies (DRILL_ARGS=--splits)
+drill: $(LAB_BUILD) ## disturbs failovers and rejoins for MINUTES, from SEED, and follows the remedies (DRILL_ARGS=--mixed)
 	@$(LAB_BINARY) chaos --scenario drill --minutes $(MINUTES) --seed $(or $(SEED),1) $(DRILL_ARGS)
 
 split: $(LAB_BUILD) ## kills the command, leaders and PD in every state of a split for MINUTES, from SEED

@@ -40,7 +40,7 @@ mod tests;
 pub use accident::Accident;
 pub use collect::{Collect, collect};
 pub use disk_full::disk_full;
-pub use drill::{Drill, DrillPlan};
+pub use drill::{Drill, DrillCoverage, DrillPlan, DrillSelection};
 pub use flood::{Flood, flood};
 pub use join::{Join, join};
 pub use large::{Large, large};

@@ -14,13 +14,13 @@
 
 use super::Drill;
 use super::check::Loss;
+use super::incidents::{DrillSelection, ROLES};
 use super::names::{EAST, HOMELESS, MANUAL, NAMESPACES, Name, REGIONS};
 use super::plan::{DrillPlan, NOTICE, pick};
 use super::step::Step;
 use Step::{AwaitStandby, AwaitTakeover, Cut, CutOneWay, Freeze, Kill, KillProcess, LoseHome};
 use Step::{MustRun, Restore, Snapshot, Start, WaitMs, Wipe};
 use anyhow::{Context, Result, ensure};
-use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::future::pending;
@@ -72,7 +72,8 @@ impl DrillPlan {
         steps.extend(return_with(event, regions, rng));
         steps.extend([AwaitStandby, MustRun(FAILBACK.into()), WaitMs(1000)]);
         let title = format!("{name} + {event:?}{}", if waits { ", --wait-regions 1" } else { "" });
-        DrillPlan { regions, namespaces, seed, title, steps, automatic: Some(waits) }
+        let plan = DrillPlan::case(DrillSelection::Automatic, seed, title, steps);
+        DrillPlan { regions, namespaces, automatic: Some(waits), ..plan }
     }
 
     /// Whether its world must have a witness, as the third voter.
@@ -92,8 +93,7 @@ fn return_with(event: Event, regions: &[Name], rng: &mut SmallRng) -> Vec<Step> 
         Event::KillAgain => vec![Start(EAST), delay, Kill(EAST), Start(EAST)],
         Event::Operator => vec![Start(EAST), delay, Step::Run(format!("{FAILBACK} --keep-homes"))],
         Event::KillProcess => {
-            let (region, role) =
-                (pick(regions, rng), pick(&[Role::Node, Role::Pd, Role::Syncer], rng));
+            let (region, role) = (pick(regions, rng), pick(&ROLES, rng));
             vec![Start(EAST), delay, KillProcess(region, role), Start(region)]
         }
     }
@@ -122,13 +122,13 @@ impl Drill<'_> {
             };
             super::eventually(is_busy).await?;
         }
-        self.history.borrow_mut().loss = Some(Loss { from: self.now(), until: Duration::MAX });
+        self.history.borrow_mut().losses.push(Loss { from: self.now(), until: Duration::MAX });
         Ok(())
     }
 
     /// Waits until clients write to each namespace in another region than east.
     pub(super) async fn await_takeover(&self) -> Result<()> {
-        let from = self.history.borrow().loss.context("no region was lost")?.from;
+        let from = self.history.borrow().losses.last().context("no region was lost")?.from;
         for namespace in self.plan.namespaces {
             let first = || self.history.borrow().first_after_loss(namespace).cloned();
             super::eventually(async || first().map(drop).context("no region took over")).await?;
@@ -149,7 +149,9 @@ impl Drill<'_> {
             let is_standby = self.accepts_writes(EAST, namespace).await.is_err();
             ensure!(is_standby, "the home of `{namespace}` has moved back without a command");
         }
-        self.history.borrow_mut().loss.iter_mut().for_each(|loss| loss.until = self.now());
+        if let Some(loss) = self.history.borrow_mut().losses.last_mut() {
+            loss.until = self.now();
+        }
         Ok(())
     }
 }

@@ -17,6 +17,8 @@ const GRACE: Duration = Duration::from_secs(10);
 /// No drill moves a home this often within `WINDOW`, so more changes of writer mean two writers.
 const CHANGES_MAX: usize = 4;
 const WINDOW: Duration = Duration::from_secs(3);
+/// How long a healthy link may take to carry a write.
+const LAG_MAX: Duration = Duration::from_secs(3);
 
 /// An acknowledged transaction that set a unique key and incremented the counter of its slot.
 #[derive(Debug, Clone)]
@@ -58,17 +60,33 @@ pub(super) struct Loss {
     pub until: Duration,
 }
 
+/// From healthy regions until they are healthy again, in a mixed drill.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Episode {
+    pub from: Duration,
+    pub until: Duration,
+    /// It has several faults, so a home may be alone or be lost with the peer that confirmed.
+    pub is_compound: bool,
+}
+
+impl Episode {
+    fn contains(&self, at: Duration) -> bool {
+        (self.from..self.until).contains(&at)
+    }
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     /// In order of acknowledgement.
     pub writes: Vec<Write>,
     /// When a region could not have been told of the home.
     pub isolated: Vec<Period>,
-    /// The writes that the drill deleted from a region.
-    pub destroyed: Option<Period>,
+    /// The writes that the drill deleted from a region, in order of deletion.
+    pub destroyed: Vec<Period>,
     /// The writes that a home acknowledged alone before the drill damaged its copy.
     pub unreplicated: Option<Period>,
-    pub loss: Option<Loss>,
+    pub losses: Vec<Loss>,
+    pub episodes: Vec<Episode>,
     /// East has acknowledged a longer TTL for a key in `HOMELESS`.
     pub renewed: bool,
     /// A command that moves homes has run.
@@ -100,7 +118,7 @@ impl History {
             |it: &Period| it.region == region && it.namespace.is_none_or(|only| only == namespace);
         let overlaps =
             |it: &Period| it.from <= during.end && during.start <= it.until.saturating_add(GRACE);
-        self.destroyed.is_some_and(|it| applies(&it) && it.until <= during.end)
+        self.destroyed.iter().any(|it| applies(it) && it.until <= during.end)
             && self.isolated.iter().any(|it| applies(it) && overlaps(it))
     }
 
@@ -130,28 +148,54 @@ impl History {
         violations.collect()
     }
 
-    /// The first write of the region that took over.
+    /// The first write of the region that took over last.
     pub fn first_after_loss(&self, namespace: &str) -> Option<&Write> {
-        let from = self.loss?.from;
-        self.writes
-            .iter()
-            .find(|it| it.namespace == namespace && it.region != EAST && it.sent >= from)
+        self.first_after(self.losses.last()?, namespace)
     }
 
-    /// Whether a wiped or restored east accepted a write before it had rejoined. It may have
+    fn first_after(&self, loss: &Loss, namespace: &str) -> Option<&Write> {
+        self.writes
+            .iter()
+            .find(|it| it.namespace == namespace && it.region != EAST && it.sent >= loss.from)
+    }
+
+    /// Whether a wiped or restored region accepted a write before it had rejoined. It may have
     /// forgotten that it needs a lease.
     fn is_after_lost_state(&self, write: &Write) -> bool {
-        let period = self.destroyed.zip(self.loss).map(|(it, loss)| it.until..loss.until);
-        write.region == EAST && period.is_some_and(|period| period.contains(&write.at))
+        let losses = self.losses.iter().map(|it| it.from..it.until);
+        let mut outages = losses.chain(self.episodes.iter().map(|it| it.from..it.until));
+        outages.any(|outage| {
+            let mut own = self.destroyed.iter().filter(|it| it.region == write.region);
+            own.any(|it| outage.contains(&it.until) && (it.until..outage.end).contains(&write.at))
+        })
+    }
+
+    /// Whether several faults at once may have cut a write off, whatever confirmed it. With old
+    /// disks among them, that goes back to their snapshot.
+    fn is_exposed(&self, write: &Write) -> bool {
+        self.episodes.iter().filter(|it| it.is_compound).any(|episode| {
+            let restored = self.destroyed.iter().filter(|it| !it.from.is_zero());
+            let snapshots = restored.filter(|it| episode.contains(it.until)).map(|it| it.from);
+            let from = snapshots.fold(episode.from, Duration::min).saturating_sub(LAG_MAX);
+            (from..episode.until).contains(&write.at)
+        })
+    }
+
+    /// Whether the present episode has destroyed a copy beside another fault. The newest copy may
+    /// then be gone.
+    pub fn may_need_force(&self) -> bool {
+        self.episodes.last().is_some_and(|episode| {
+            episode.is_compound && self.destroyed.iter().any(|it| episode.contains(it.until))
+        })
     }
 
     /// `one_writer` with a lease: once a region has taken over, no other acknowledges a write that
     /// was sent later. There is no grace period.
     pub fn overlapping(&self) -> Vec<Violation> {
-        let Some(loss) = self.loss else { return Vec::new() };
         let namespaces: BTreeSet<Name> = self.writes.iter().map(|it| it.namespace).collect();
-        let violations = namespaces.into_iter().filter_map(|namespace| {
-            let first = self.first_after_loss(namespace)?;
+        let all = self.losses.iter().flat_map(|loss| namespaces.iter().map(move |it| (loss, *it)));
+        let violations = all.filter_map(|(loss, namespace)| {
+            let first = self.first_after(loss, namespace)?;
             let others = self
                 .writes
                 .iter()
@@ -169,7 +213,8 @@ impl History {
         let lost = self
             .recoverable()
             .filter(|it| !matches!(it.namespace, MANUAL | HOMELESS))
-            .filter(|it| !kept.contains(&it.key) && !self.is_after_lost_state(it));
+            .filter(|it| !kept.contains(&it.key))
+            .filter(|it| !self.is_after_lost_state(it) && !self.is_exposed(it));
         let what = |write| format!("lost despite --wait-regions 1: {write:?}");
         lost.map(|write| Violation { invariant: ACKED_SURVIVES, what: what(write) }).collect()
     }
@@ -205,11 +250,17 @@ impl History {
         let violations =
             self.recoverable().filter(|it| !kept.contains(&it.key)).filter_map(|write| {
                 let is_saved = saved.contains(&write.key);
-                let is_allowed = match self.destroyed.filter(|it| it.spans(write, Duration::ZERO)) {
-                    Some(destroyed) if destroyed.region == write.region => !write.confirmed,
-                    // The copy that `WAITDC` confirmed is the one that was destroyed.
-                    Some(_) => is_saved,
-                    None => is_saved && !write.confirmed,
+                let mut destroyed =
+                    self.destroyed.iter().filter(|it| it.spans(write, Duration::ZERO));
+                let is_allowed = match write.confirmed {
+                    false => is_saved || destroyed.any(|it| it.region == write.region),
+                    // A copy that `WAITDC` confirmed was destroyed, or else the origin and its peers
+                    // were lost in turn.
+                    true => {
+                        is_saved
+                            && destroyed
+                                .any(|it| it.region != write.region || self.is_exposed(write))
+                    }
                 };
                 let what =
                     format!("not in every region (in a cut-off file: {is_saved}): {write:?}");

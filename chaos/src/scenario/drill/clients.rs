@@ -2,7 +2,7 @@
 
 use super::Drill;
 use super::check::Write;
-use super::names::Name;
+use super::names::{HOMELESS, Name};
 use crate::resp::{Client, Value};
 use anyhow::{Context, Result, bail, ensure};
 use rand::distr::{Alphanumeric, SampleString};
@@ -102,10 +102,17 @@ impl Drill<'_> {
         }
     }
 
+    /// Waits until the clients must pause, or until they may go on.
+    pub(super) async fn await_quiet(&self, is_quiet: bool) {
+        // The sender outlives this call, so the wait cannot fail.
+        self.is_quiet.subscribe().wait_for(|it| *it == is_quiet).await.ok();
+    }
+
     /// Tries to write until the future is dropped, and logs each change of the outcome.
     pub(super) async fn keep_writing(&self, region: Name, namespace: Name) {
         let mut last = [String::new(), String::new()];
         for number in 0.. {
+            self.await_quiet(false).await;
             let (tag, last) = (TAGS[number % TAGS.len()], &mut last[number % TAGS.len()]);
             let result = self.write(region, namespace, tag, number).await;
             let outcome = result.map_or_else(|error| error.to_string(), |()| "accepted".into());
@@ -119,7 +126,10 @@ impl Drill<'_> {
 
     async fn write(&self, region: Name, namespace: Name, tag: Name, number: usize) -> Result<()> {
         let mut client = self.connect(region, namespace).await?;
-        client.call(&["SET", "balance", "0", "NX"]).await?;
+        // Without a home, an empty region may rightly overwrite it.
+        if namespace != HOMELESS {
+            client.call(&["SET", "balance", "0", "NX"]).await?;
+        }
         let key = format!("{{{tag}}}:{namespace}:{region}:{number}");
         let counter = format!("{{{tag}}}:counter");
         let commands: [&[&str]; 4] =

@@ -2,7 +2,7 @@
 
 use super::Drill;
 use super::check::{Period, SUCCESS_IS_WHOLE};
-use super::names::JOBS;
+use super::names::{HOMELESS, JOBS};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value as Json;
 use std::future::pending;
@@ -37,7 +37,7 @@ impl Drill<'_> {
     pub(super) async fn execute(&self, line: &str, interrupt: impl Future) -> Result<Output> {
         let mut command = tokio::process::Command::new(self.program);
         command.args(line.split(' ')).current_dir(self.dir);
-        if !line.starts_with("import") {
+        if !line.starts_with("import") && !line.contains("--state") {
             command.args(["--state", "state.json"]);
         }
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -107,7 +107,10 @@ impl Drill<'_> {
         {
             // A rejoin creates no namespace, and names those that the target lacks.
             let output = String::from_utf8_lossy(stdout);
-            let exists = |it: &&&str| !output.contains(&format!("no namespace `{it}`"));
+            let is_wiped = self.faults.borrow().lack_homeless.contains(target);
+            let exists = |it: &&&str| {
+                !(output.contains(&format!("no namespace `{it}`")) || is_wiped && **it == HOMELESS)
+            };
             for namespace in self.plan.namespaces.iter().filter(exists) {
                 self.has_preloaded(target, namespace).await?;
             }
@@ -135,10 +138,11 @@ impl Drill<'_> {
         let (region, until) = (self.region(region)?, self.now());
         let period = Period { region, namespace: Some(JOBS), from, until };
         let mut history = self.history.borrow_mut();
-        if line.starts_with("namespace drop") {
-            // A later drop excuses nothing more.
+        // A later drop excuses nothing more.
+        let is_first = history.destroyed.iter().all(|it| it.namespace.is_none());
+        if line.starts_with("namespace drop") && is_first {
             let dropped = Period { from: Duration::ZERO, until: until + DROP_DELAY, ..period };
-            history.destroyed.get_or_insert(dropped);
+            history.destroyed.push(dropped);
         } else if line.starts_with("namespace create") && !history.writes.is_empty() {
             history.isolated.push(period);
         }

@@ -46,8 +46,12 @@ pub(super) fn failover_views(status: &Json) -> impl Iterator<Item = &Json> {
 }
 
 impl Drill<'_> {
-    /// Injects the damage between the creation of a key with a TTL and its renewal in east.
+    /// Injects the damage. In a case of `--damage`, east creates a key with a TTL before that, and
+    /// renews it afterwards.
     pub(super) async fn damage(&self, damage: Damage) -> Result<()> {
+        if !self.plan.has_damage() {
+            return self.inject(damage).await;
+        }
         self.send(EAST, HOMELESS, &[["SET", SESSION, "alice", "EX", "8"]]).await?;
         eventually(async || self.has_session().await).await?;
         self.inject(damage).await?;
@@ -115,7 +119,7 @@ impl Drill<'_> {
         loop {
             sleep(WATCH_PERIOD).await;
             let history = self.history.borrow();
-            let went_back = history.destroyed.is_some_and(|it| it.region == EAST);
+            let went_back = history.destroyed.iter().any(|it| it.region == EAST);
             if !self.can_commit(EAST) || went_back || history.moved_by_operator {
                 fit_since = self.now() + RESTART_TIME;
             }

@@ -1,15 +1,15 @@
 //! Breaks and repairs regions, and records what that excuses in the history.
 
-use super::Drill;
 use super::check::Period;
-use super::names::{Name, WITNESS};
+use super::names::{HOMELESS, Name, WITNESS};
 use super::step::Damage;
+use super::{Drill, cut_off_files};
 use crate::damage::copy_dir;
 use crate::scenario::{Machines, world};
 use crate::wan::Path;
 use anyhow::{Context, Result};
 use flotilla_topology::ids::Role;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::process::Child;
 
@@ -28,9 +28,14 @@ pub(super) struct Faults {
     pub dead: BTreeSet<String>,
     /// The node that never returns. It does not count as dead.
     pub lost_node: Option<String>,
-    cut: BTreeSet<Name>,
+    /// The directions that are cut, by the site whose start repairs them.
+    cut: BTreeMap<Name, Vec<(Name, Name)>>,
     frozen: BTreeSet<Name>,
     pub injected: Option<Injected>,
+    /// When each region's directories were copied.
+    snapshots: BTreeMap<Name, Duration>,
+    /// The wiped regions in which `HOMELESS` has yet to be created again.
+    pub lack_homeless: BTreeSet<Name>,
 }
 
 impl Faults {
@@ -49,6 +54,13 @@ impl Drill<'_> {
         let faults = self.faults.borrow();
         let is_stopped = faults.injected.as_ref().is_some_and(|it| it.damage.stops(region));
         self.is_running(region) && !faults.frozen.contains(region) && !is_stopped
+    }
+
+    /// Whether all its processes work, whatever its links do.
+    pub(super) fn is_intact(&self, region: Name) -> bool {
+        let is_damaged =
+            self.faults.borrow().injected.as_ref().is_some_and(|it| it.damage.ends_with(region));
+        self.can_commit(region) && !is_damaged
     }
 
     /// Kills the region's process of one role, or all of them.
@@ -89,10 +101,10 @@ impl Drill<'_> {
         if self.faults.borrow_mut().frozen.remove(region) {
             self.members(region).iter().try_for_each(|member| self.world.resume(&member.name))?;
         }
-        if self.faults.borrow_mut().cut.remove(region) {
+        if self.faults.borrow_mut().cut.remove(region).is_some() {
             self.world.heal()?;
-            let others = self.faults.borrow().cut.clone();
-            others.into_iter().try_for_each(|other| self.cut(other))?;
+            let faults = self.faults.borrow();
+            faults.cut.values().flatten().try_for_each(|(from, to)| self.world.cut(from, to))?;
         }
         self.restart(region).await
     }
@@ -114,18 +126,28 @@ impl Drill<'_> {
     }
 
     pub(super) fn cut_one_way(&self, region: Name, outgoing: bool) -> Result<()> {
-        self.faults.borrow_mut().cut.insert(region);
-        self.record_isolation();
         let sites =
             self.plan.regions.iter().copied().chain(self.plan.has_witness().then_some(WITNESS));
         sites.filter(|other| *other != region).try_for_each(|other| match outgoing {
-            true => self.world.cut(region, other),
-            false => self.world.cut(other, region),
+            true => self.cut_direction(region, region, other),
+            false => self.cut_direction(region, other, region),
         })
+    }
+
+    pub(super) fn cut_link(&self, from: Name, to: Name, both_ways: bool) -> Result<()> {
+        self.cut_direction(from, from, to)?;
+        if both_ways { self.cut_direction(from, to, from) } else { Ok(()) }
+    }
+
+    fn cut_direction(&self, site: Name, from: Name, to: Name) -> Result<()> {
+        self.faults.borrow_mut().cut.entry(site).or_default().push((from, to));
+        self.record_isolation();
+        self.world.cut(from, to)
     }
 
     pub(super) fn freeze(&self, region: Name) -> Result<()> {
         self.faults.borrow_mut().frozen.insert(region);
+        self.record_isolation();
         self.members(region).iter().try_for_each(|member| self.world.pause(&member.name))
     }
 
@@ -137,7 +159,8 @@ impl Drill<'_> {
 
     pub(super) async fn snapshot(&self, region: Name) -> Result<()> {
         self.kill(region, None).await?;
-        self.snapshot_at.set(self.now());
+        self.fetch_cut_off_files(region)?;
+        self.faults.borrow_mut().snapshots.insert(region, self.now());
         for member in self.members(region) {
             let dir = self.machines()?.data_dir(&member.name);
             if dir.exists() {
@@ -148,19 +171,41 @@ impl Drill<'_> {
         self.await_healthy().await
     }
 
-    /// Restarts a region from its snapshot, or empty if it has none.
-    pub(super) async fn replace_disks(&self, region: Name) -> Result<()> {
+    /// Restarts a region from its snapshot, or empty.
+    pub(super) async fn replace_disks(&self, region: Name, restores: bool) -> Result<()> {
         self.kill(region, None).await?;
+        self.fetch_cut_off_files(region)?;
         self.machines()?.wipe(region)?;
-        for member in self.members(region) {
-            let dir = self.machines()?.data_dir(&member.name);
-            if dir.with_extension("copy").exists() {
-                std::fs::rename(dir.with_extension("copy"), dir)?;
+        let mut from = Duration::ZERO;
+        if restores {
+            from = self.faults.borrow_mut().snapshots.remove(region).context("no snapshot")?;
+            for member in self.members(region) {
+                let dir = self.machines()?.data_dir(&member.name);
+                if dir.with_extension("copy").exists() {
+                    std::fs::rename(dir.with_extension("copy"), dir)?;
+                }
+            }
+        } else if self.plan.namespaces.contains(&HOMELESS) {
+            self.faults.borrow_mut().lack_homeless.insert(region);
+        }
+        let destroyed = Period { region, namespace: None, from, until: self.now() };
+        self.history.borrow_mut().destroyed.push(destroyed);
+        self.restart(region).await
+    }
+
+    /// Moves the files of a region's automatic returns off its disk. Status has named them.
+    fn fetch_cut_off_files(&self, region: Name) -> Result<()> {
+        let folder = self.machines()?.data_dir(&self.process(region, Role::Pd)?).join("cut-off");
+        if folder.exists() {
+            for file in cut_off_files(&folder)? {
+                let number = cut_off_files(self.dir)?.len();
+                std::fs::rename(
+                    file,
+                    self.dir.join(format!("cut-off-{region}-pd-{number}.jsonl")),
+                )?;
             }
         }
-        let (from, until) = (self.snapshot_at.get(), self.now());
-        self.history.borrow_mut().destroyed = Some(Period { region, namespace: None, from, until });
-        self.restart(region).await
+        Ok(())
     }
 
     pub(super) fn machines(&self) -> Result<&dyn Machines> {
@@ -168,9 +213,16 @@ impl Drill<'_> {
     }
 
     /// Opens or closes each region's period of isolation, according to the present faults.
-    fn record_isolation(&self) {
+    pub(super) fn record_isolation(&self) {
         let mut working = self.plan.regions.to_vec();
-        working.retain(|it| self.is_running(it) && !self.faults.borrow().cut.contains(it));
+        let faults = self.faults.borrow();
+        working.retain(|it| self.is_running(it) && !faults.cut.contains_key(it));
+        // Only a mixed drill moves a manual home away from a frozen or damaged region.
+        if self.plan.is_mixed() {
+            let is_damaged =
+                |site| faults.injected.as_ref().is_some_and(|it| it.damage.affects(site));
+            working.retain(|it| !faults.frozen.contains(it) && !is_damaged(*it));
+        }
         let (periods, now, open) =
             (&mut self.history.borrow_mut().isolated, self.now(), Duration::MAX);
         periods.iter_mut().filter(|it| it.until == open).for_each(|it| it.until = now);

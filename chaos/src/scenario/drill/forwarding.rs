@@ -89,6 +89,7 @@ impl Drill<'_> {
     pub(super) async fn keep_forwarding(&self, region: Name, namespace: Name) {
         let (mut open, mut last) = (None, String::new());
         loop {
+            self.await_quiet(false).await;
             let attempt = async {
                 let mut session = match open.take() {
                     Some(session) => session,

@@ -2,7 +2,8 @@
 //! remedies that status names, then the checks. All of it runs in one task.
 //!
 //! A drill has two or three regions of one node each, with clients that try to write in all of
-//! them. It destroys at most one copy of the data. The invariants:
+//! them. It destroys at most one copy of the data before all is healthy again. `incidents` lists
+//! what can happen, and `mixed` has the drill that composes it. The invariants:
 //! * `one_writer`: regions do not take turns acknowledging writes to a slot. A region is exempt
 //!   while no peer can tell it of the home, and for 10 s after that or after it lost its state. No
 //!   two surviving writes got the same counter value, and `SET balance 0 NX` never replaces the
@@ -27,6 +28,8 @@ mod commands;
 mod damaged;
 mod faults;
 mod forwarding;
+mod incidents;
+mod mixed;
 mod names;
 mod plan;
 mod remedies;
@@ -37,6 +40,8 @@ mod step;
 mod tests;
 mod tools;
 
+pub use incidents::DrillSelection;
+pub use mixed::DrillCoverage;
 pub use plan::DrillPlan;
 
 use super::accident::retry;
@@ -50,12 +55,13 @@ use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::Role;
 use futures::future::join_all;
 use names::{EAST, HOMELESS, Name};
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use step::Step;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// How long the load runs before the first step.
@@ -75,8 +81,8 @@ pub struct Drill<'a> {
     program: &'a Path,
     dir: &'a Path,
     began: Instant,
-    /// Zero without a snapshot.
-    snapshot_at: Cell<Duration>,
+    /// The clients pause, so that garbage collection can finish.
+    is_quiet: watch::Sender<bool>,
     faults: RefCell<faults::Faults>,
     history: RefCell<History>,
     attempts: RefCell<forwarding::Attempts>,
@@ -93,7 +99,7 @@ impl<'a> Drill<'a> {
         program: &'a Path,
         dir: &'a Path,
     ) -> Self {
-        let (snapshot_at, faults, history, taken, events, violations) = Default::default();
+        let (faults, history, taken, events, violations) = Default::default();
         let began = Instant::now();
         Drill {
             world,
@@ -101,7 +107,7 @@ impl<'a> Drill<'a> {
             program,
             dir,
             began,
-            snapshot_at,
+            is_quiet: watch::Sender::new(false),
             faults,
             history,
             attempts: RefCell::default(),
@@ -140,17 +146,11 @@ impl<'a> Drill<'a> {
         let attempts = self.attempts.borrow();
         let (forwarded, gap) = attempts.counts();
         counts.push((FORWARDED.to_owned(), forwarded, gap));
-        let (scenario, went_back) = match self.plan.automatic {
-            _ if self.plan.has_damage() => ("drill --damage", history.went_back()),
-            _ if matches!(self.plan.steps[..], [Step::Across(..)]) => ("drill --tools", None),
-            _ if self.plan.has_repairs() => ("drill --repairs", None),
-            Some(_) if self.plan.has_split() => ("drill --splits", history.went_back()),
-            None if self.plan.has_split() => ("drill --splits", None),
-            Some(_) => ("drill --auto", None),
-            None => ("drill", None),
-        };
+        let is_monotonic =
+            self.plan.automatic.is_some() && (self.plan.has_damage() || self.plan.has_split());
+        let went_back = is_monotonic.then(|| history.went_back()).flatten();
         Report {
-            scenario: scenario.into(),
+            scenario: self.plan.scenario(),
             seed: self.plan.seed,
             story: self.events.borrow().clone(),
             violations: [
@@ -169,7 +169,9 @@ impl<'a> Drill<'a> {
 
     /// Makes east the home, and gives every region the preloaded data.
     async fn prepare(&self) -> Result<()> {
-        self.must_run("namespace home default east --timeout 20s").await?;
+        if self.plan.namespaces.contains(&"default") {
+            self.must_run("namespace home default east --timeout 20s").await?;
+        }
         for (region, namespace) in self.copies().filter(|(_, it)| *it != "default") {
             self.must_run(&plan::create(namespace, region, namespace != HOMELESS)).await?;
         }
@@ -258,6 +260,7 @@ impl<'a> Drill<'a> {
             Step::KillProcess(region, role) => self.kill(region, Some(*role)).await,
             Step::Cut(region) => self.cut(region),
             Step::CutOneWay { region, outgoing } => self.cut_one_way(region, *outgoing),
+            Step::CutLink { from, to, both_ways } => self.cut_link(from, to, *both_ways),
             Step::Freeze(region) => self.freeze(region),
             Step::LoseHome => self.begin_loss().await,
             Step::AwaitTakeover => self.await_takeover().await,
@@ -274,7 +277,22 @@ impl<'a> Drill<'a> {
             Step::Split(run) => Box::pin(self.split_all_clusters(run)).await,
             Step::Start(region) => self.start(region).await,
             Step::Snapshot(region) => self.snapshot(region).await,
-            Step::Wipe(region) | Step::Restore(region) => self.replace_disks(region).await,
+            Step::Wipe(region) => self.replace_disks(region, false).await,
+            Step::Restore(region) => self.replace_disks(region, true).await,
+            Step::BeginEpisode { is_compound } => {
+                self.begin_episode(*is_compound);
+                Ok(())
+            }
+            Step::EndEpisode => {
+                let recovered = Box::pin(self.end_episode()).await;
+                ensure!(self.check(ADVICE_WORKS, recovered), "the drill cannot go on");
+                Ok(())
+            }
+            Step::Advise => Box::pin(self.follow_remedies_in_outage()).await,
+            Step::Collect => {
+                Box::pin(self.await_collection()).await;
+                Ok(())
+            }
             Step::Throttle => self.set_rate(Some(THROTTLED_BITS_PER_SECOND)),
             Step::Unthrottle => self.set_rate(None),
             Step::Ballast(region) => self.fill(region, "default", "ballast").await,
@@ -415,17 +433,27 @@ async fn eventually(condition: impl AsyncFn() -> Result<()>) -> Result<()> {
     retry(WAIT_MAX, attempt).await.map_err(anyhow::Error::msg)
 }
 
-/// The keys whose values are in the finished cut-off files of a directory.
-fn cut_off_keys(dir: &Path) -> Result<BTreeSet<String>> {
-    let mut keys = BTreeSet::new();
+/// The finished cut-off files of a directory.
+fn cut_off_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.starts_with("cut-off-") && !name.ends_with(".partial") {
-            for line in std::fs::read_to_string(dir.join(&name))?.lines() {
-                let record: serde_json::Value = serde_json::from_str(line).context(name.clone())?;
-                if record["op"] == "put" || record["op"] == "increment" {
-                    keys.extend(record["key"].as_str().map(str::to_owned));
-                }
+            files.push(dir.join(name));
+        }
+    }
+    Ok(files)
+}
+
+/// The keys whose values are in those files.
+fn cut_off_keys(dir: &Path) -> Result<BTreeSet<String>> {
+    let mut keys = BTreeSet::new();
+    for file in cut_off_files(dir)? {
+        for line in std::fs::read_to_string(&file)?.lines() {
+            let record: serde_json::Value =
+                serde_json::from_str(line).with_context(|| file.display().to_string())?;
+            if record["op"] == "put" || record["op"] == "increment" {
+                keys.extend(record["key"].as_str().map(str::to_owned));
             }
         }
     }

@@ -10,11 +10,11 @@
 //! * Seed 4: the old home restarts after a failover.
 //! * From seed 5, any 48 consecutive seeds cover all pairs of procedure and second event.
 
+use super::incidents::{DrillSelection, Incident, PROCEDURES, SECOND_EVENTS};
 use super::names::{EAST, JOBS, NAMESPACES, Name, REGIONS, WEST};
 use super::step::Step;
-use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, KillProcess, MustRun};
+use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
-use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::fmt;
@@ -25,50 +25,10 @@ pub(super) const NOTICE: Step = WaitMs(4000);
 /// Long enough for a second writer to outlast `check::GRACE`.
 pub(super) const LINGER: Step = WaitMs(14_000);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Procedure {
-    Switchover,
-    Failover,
-    Fence,
-    Wipe,
-    Restore,
-    Recreate,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Event {
-    Kill,
-    KillProcess,
-    Cut,
-    Wipe,
-    Restore,
-    Interrupt,
-    Repeat,
-    TwoOperators,
-    EarlyFailover,
-}
-
-impl Event {
-    fn destroys(self) -> bool {
-        matches!(self, Event::Wipe | Event::Restore)
-    }
-}
-
 /// Every procedure with every second event, unless both destroy data.
-fn pairs() -> Vec<(Procedure, Event)> {
-    use {Event as E, Procedure as P};
-    let (harmless, destructive) =
-        ([P::Switchover, P::Failover, P::Fence], [P::Wipe, P::Restore, P::Recreate]);
-    let faults = [E::Kill, E::KillProcess, E::Cut, E::Wipe, E::Restore];
-    let mistakes = [E::Interrupt, E::Repeat, E::TwoOperators, E::EarlyFailover];
-    let mut pairs = Vec::new();
-    for event in faults.into_iter().chain(mistakes) {
-        pairs.extend(harmless.map(|procedure| (procedure, event)));
-        if !event.destroys() {
-            pairs.extend(destructive.map(|procedure| (procedure, event)));
-        }
-    }
-    pairs
+fn pairs() -> Vec<(Incident, Incident)> {
+    let all = SECOND_EVENTS.into_iter().flat_map(|event| PROCEDURES.map(|it| (it, event)));
+    all.filter(|(procedure, event)| !(procedure.destroys() && event.destroys())).collect()
 }
 
 /// What a drill does before it follows the remedies.
@@ -82,36 +42,60 @@ pub struct DrillPlan {
     pub(super) steps: Vec<Step>,
     /// If the homes are automatic: whether they have `--wait-regions 1`.
     pub(super) automatic: Option<bool>,
+    /// `None` is the whole list.
+    pub(super) selection: Option<DrillSelection>,
+    /// The sequence of a mixed drill. Other drills have none.
+    pub(super) incidents: Vec<Incident>,
 }
 
 impl DrillPlan {
     /// Seeds 1 to 4 are fixed. The others cycle through the pairs of procedure and second event.
     pub fn of(seed: u64) -> DrillPlan {
         if let Some((title, steps)) = fixed(seed) {
-            let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
-            return DrillPlan {
-                regions,
-                namespaces,
-                seed,
-                title: title.into(),
-                steps,
-                automatic: None,
-            };
+            return DrillPlan::case(DrillSelection::Procedures, seed, title.into(), steps);
         }
         let (rng, pairs) = (&mut SmallRng::seed_from_u64(seed), pairs());
         let (procedure, event) = pairs[(seed % pairs.len() as u64) as usize];
         let regions = &REGIONS[..rng.random_range(2..=3)];
-        let has_jobs = procedure == Procedure::Recreate || rng.random();
+        let has_jobs = procedure == Incident::Recreate || rng.random();
         let namespaces = &NAMESPACES[..1 + usize::from(has_jobs)];
         let mut steps = steps_of(procedure, event, regions, rng);
         add_event(&mut steps, event, regions, rng);
         let title = format!("{procedure:?} + {event:?}");
-        DrillPlan { regions, namespaces, seed, title, steps, automatic: None }
+        let plan = DrillPlan::case(DrillSelection::Procedures, seed, title, steps);
+        DrillPlan { regions, namespaces, ..plan }
+    }
+
+    /// One case of a selection, with two regions and a manual home for `default`.
+    pub(super) fn case(
+        selection: DrillSelection,
+        seed: u64,
+        title: String,
+        steps: Vec<Step>,
+    ) -> DrillPlan {
+        let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
+        let (automatic, selection, incidents) = (None, Some(selection), Vec::new());
+        DrillPlan { regions, namespaces, seed, title, steps, automatic, selection, incidents }
+    }
+
+    pub(super) fn is_mixed(&self) -> bool {
+        !self.incidents.is_empty()
+    }
+
+    /// Whether it is one case of this selection, and not a mix.
+    pub(super) fn is_case_of(&self, selection: DrillSelection) -> bool {
+        self.selection == Some(selection) && !self.is_mixed()
+    }
+
+    /// The scenario and the options that replay it.
+    pub(super) fn scenario(&self) -> String {
+        let mixed = if self.is_mixed() { " --mixed" } else { "" };
+        format!("drill{mixed}{}", self.selection.map_or("", DrillSelection::flag))
     }
 
     /// Whether the data tools run beside the steps. Two seeds stay short, for the regular tests.
     pub(super) fn runs_tools(&self) -> bool {
-        !matches!(self.seed, 1 | 2) && self.automatic.is_none() && !self.has_split()
+        !matches!(self.seed, 1 | 2) && self.is_case_of(DrillSelection::Procedures)
     }
 }
 
@@ -176,14 +160,36 @@ pub(super) fn pick<T: Clone>(items: &[T], rng: &mut SmallRng) -> T {
     items[rng.random_range(0..items.len())].clone()
 }
 
-fn steps_of(procedure: Procedure, event: Event, regions: &[Name], rng: &mut SmallRng) -> Vec<Step> {
+/// Fences a region at all others.
+pub(super) fn fences(region: Name, regions: &[Name]) -> Vec<Step> {
+    let peers = regions.iter().filter(|peer| **peer != region);
+    peers.map(|peer| Run(format!("link fence {region} --cluster {peer}"))).collect()
+}
+
+/// Drops `JOBS` in one region, and creates it again.
+pub(super) fn recreate(region: Name, pause: Step, rng: &mut SmallRng) -> Vec<Step> {
+    let drop = Run(format!("namespace drop {JOBS} --cluster {region} --yes"));
+    vec![drop, NOTICE, Run(create(JOBS, region, rng.random())), pause]
+}
+
+/// A wait that ends within a command. Commands take from tens of milliseconds to seconds.
+pub(super) fn command_delay(rng: &mut SmallRng) -> Step {
+    WaitMs(rng.random_range(10..20) << rng.random_range(0..7))
+}
+
+fn steps_of(
+    procedure: Incident,
+    event: Incident,
+    regions: &[Name],
+    rng: &mut SmallRng,
+) -> Vec<Step> {
     let (any, standby) = (pick(regions, rng), pick(&regions[1..], rng));
     let pause = pick(&[NOTICE, LINGER], rng);
     let switchover = |region| Run(format!("switchover --to {region}"));
     let rejoin = |region| Run(format!("link rejoin {region}"));
     match procedure {
-        Procedure::Switchover => vec![switchover(standby), NOTICE, switchover(any)],
-        Procedure::Failover => {
+        Incident::Switchover => vec![switchover(standby), NOTICE, switchover(any)],
+        Incident::Failover => {
             let failover = format!("failover --to {standby}");
             // A forced failover to a region that has lost its data would be the operator's fault.
             let loss = if !event.destroys() && rng.random_ratio(1, 3) {
@@ -194,43 +200,33 @@ fn steps_of(procedure: Procedure, event: Event, regions: &[Name], rng: &mut Smal
             [loss, vec![WaitMs(1000), Start(EAST), pause, Run("failback --to east".into())]]
                 .concat()
         }
-        Procedure::Fence => {
-            let peers = regions.iter().filter(|peer| **peer != standby);
-            let fences = peers.map(|peer| Run(format!("link fence {standby} --cluster {peer}")));
-            fences.chain([NOTICE, rejoin(standby)]).collect()
-        }
-        Procedure::Wipe => vec![Wipe(any), pause, rejoin(any)],
-        Procedure::Restore => vec![Snapshot(any), Restore(any), pause, rejoin(any)],
-        Procedure::Recreate => {
-            let drop = Run(format!("namespace drop {JOBS} --cluster {any} --yes"));
-            vec![drop, NOTICE, Run(create(JOBS, any, rng.random())), pause]
-        }
+        Incident::Fence => [fences(standby, regions), vec![NOTICE, rejoin(standby)]].concat(),
+        Incident::Wipe => vec![Wipe(any), pause, rejoin(any)],
+        Incident::Restore => vec![Snapshot(any), Restore(any), pause, rejoin(any)],
+        _ => recreate(any, pause, rng),
     }
 }
 
-fn add_event(steps: &mut Vec<Step>, event: Event, regions: &[Name], rng: &mut SmallRng) {
+fn add_event(steps: &mut Vec<Step>, event: Incident, regions: &[Name], rng: &mut SmallRng) {
     let commands = steps.iter().enumerate().filter_map(|(at, step)| match step {
         Run(command) => Some((at, command.clone())),
         _ => None,
     });
     let (at, command) = pick(&commands.collect::<Vec<_>>(), rng);
-    // Commands take from tens of milliseconds to seconds.
-    let delay = WaitMs(rng.random_range(10..20) << rng.random_range(0..7));
+    let delay = command_delay(rng);
     let region = pick(regions, rng);
     let second = match event {
-        Event::Interrupt => return steps[at] = Interrupted(command, vec![delay]),
-        Event::Repeat => return steps.insert(at, Run(command)),
-        Event::TwoOperators => {
+        Incident::Interrupt => return steps[at] = Interrupted(command, vec![delay]),
+        Incident::Repeat => return steps.insert(at, Run(command)),
+        Incident::TwoOperators => {
             Run(pick(&[command.clone(), format!("switchover --to {region}")], rng))
         }
-        Event::EarlyFailover => Run(format!("failover --to {}", pick(&regions[1..], rng))),
-        Event::Kill => Kill(region),
-        Event::KillProcess => KillProcess(region, pick(&[Role::Node, Role::Pd, Role::Syncer], rng)),
-        Event::Cut => Cut(region),
-        Event::Wipe => Wipe(region),
-        Event::Restore => Restore(region),
+        _ => match event.strike(region, rng) {
+            Some(fault) => fault,
+            None => Run(format!("failover --to {}", pick(&regions[1..], rng))),
+        },
     };
-    if event == Event::TwoOperators {
+    if event == Incident::TwoOperators {
         steps[at] = During(command, vec![second]);
     } else if rng.random() {
         steps[at] = During(command, vec![delay, second]);
@@ -238,7 +234,7 @@ fn add_event(steps: &mut Vec<Step>, event: Event, regions: &[Name], rng: &mut Sm
         let first = usize::from(matches!(steps[0], Snapshot(_)));
         steps.insert(rng.random_range(first..=steps.len()), second);
     }
-    if event == Event::Restore {
+    if event == Incident::Restore {
         steps.insert(0, Snapshot(region));
     }
 }

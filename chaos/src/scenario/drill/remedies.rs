@@ -5,6 +5,7 @@ use super::Drill;
 use super::commands::{RECOVER, REFUSED, TIMED_OUT};
 use super::damaged::failover_views;
 use super::names::{EAST, HOMELESS, WITNESS};
+use super::plan::create;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -13,6 +14,11 @@ use std::time::{Duration, Instant};
 
 const REMEDIES_MAX: usize = 12;
 const RECOVERY_TIME_MAX: Duration = Duration::from_secs(120);
+/// The same while a fault lasts. The time covers the wait for a takeover.
+const REMEDIES_IN_OUTAGE_MAX: usize = 3;
+const OUTAGE_TIME_MAX: Duration = Duration::from_secs(30);
+/// Long enough for status to notice a fault, or its end.
+const NOTICE_TIME: Duration = Duration::from_secs(3);
 /// How long status must say the same before the operator acts on it.
 const STEADY: Duration = Duration::from_secs(2);
 const POLL_PERIOD: Duration = Duration::from_millis(500);
@@ -24,6 +30,8 @@ const SPLIT: &str = "`flotilla namespace split ";
 const RECOVERABLE: [&str; 3] = ["failback", "link rejoin", "link resume"];
 /// A crisis with these words names no command, but a procedure in the manual.
 const NO_WHOLE_COPY: &str = "No copy has everything";
+/// A crisis with these words asks for the lost home only if no standby takes over.
+const AWAIT_TAKEOVER: &str = "Wait for a takeover";
 /// What follows these words in a problem is for a member that never returns.
 const LAST_RESORTS: [&str; 2] = ["permanently lost", "last resort"];
 
@@ -52,6 +60,9 @@ struct Remedy {
     start: Option<String>,
     command: Option<Vec<String>>,
 }
+
+/// The last advice, and since when status has given it.
+type LastAdvice = Option<(Advice, Instant)>;
 
 fn problems(status: &Json) -> impl Iterator<Item = &str> {
     let clusters = status["clusters"].as_array().into_iter().flatten();
@@ -108,20 +119,33 @@ impl Drill<'_> {
         self.follow(Crisis::deserialize(first)?.remedy).await
     }
 
-    pub(super) async fn follow_remedies(&self) -> Result<()> {
-        let (began, mut followed) = (Instant::now(), 0);
-        let (mut last, mut since) = (None, began);
-        while began.elapsed() < RECOVERY_TIME_MAX {
-            tokio::time::sleep(POLL_PERIOD).await;
-            self.check_processes()?;
-            let (advice, text) = self.advice().await?;
-            if last.as_ref() != Some(&advice) {
-                self.log(format!("status: {advice:?} {text}"));
-                (last, since) = (Some(advice.clone()), Instant::now());
+    /// Follows the remedies until one needs a lost site, or has not helped.
+    pub(super) async fn follow_remedies_in_outage(&self) -> Result<()> {
+        tokio::time::sleep(NOTICE_TIME).await;
+        let (began, mut last, mut followed) = (Instant::now(), None, Vec::new());
+        while began.elapsed() < OUTAGE_TIME_MAX && followed.len() < REMEDIES_IN_OUTAGE_MAX {
+            let Some((advice, text)) = self.steady_advice(&mut last).await? else { continue };
+            let Advice::Follow(Crisis { remedy, .. }) = advice else { break };
+            if text.contains(AWAIT_TAKEOVER) || remedy == Remedy::default() {
+                continue;
             }
+            if remedy.start.is_some() || followed.contains(&remedy) {
+                break;
+            }
+            followed.push(remedy.clone());
+            self.follow(remedy).await?;
+            last = None;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn follow_remedies(&self) -> Result<()> {
+        let (began, mut last, mut followed) = (Instant::now(), None, 0);
+        while began.elapsed() < RECOVERY_TIME_MAX {
+            let Some((advice, text)) = self.steady_advice(&mut last).await? else { continue };
             let is_broken = !self.faults.borrow().is_empty();
+            let lacks_namespace = !self.faults.borrow().lack_homeless.is_empty();
             match advice {
-                _ if since.elapsed() < STEADY => continue,
                 Advice::Follow(crisis) if crisis.remedy != Remedy::default() => {
                     ensure!(followed < REMEDIES_MAX, "not healthy after {REMEDIES_MAX} remedies");
                     followed += 1;
@@ -136,6 +160,9 @@ impl Drill<'_> {
                         self.start(region).await?;
                     }
                 }
+                Advice::Healthy | Advice::Repair if lacks_namespace => {
+                    self.create_homeless().await?
+                }
                 Advice::EndRestore(region) => {
                     self.undisturbed(&format!("{ROLLBACK} --cluster {region}")).await?;
                 }
@@ -145,6 +172,33 @@ impl Drill<'_> {
             last = None;
         }
         bail!("not healthy after {RECOVERY_TIME_MAX:?} and {followed} remedies")
+    }
+
+    /// Asks status once more. Returns its advice if that has been the same for `STEADY`.
+    async fn steady_advice(&self, last: &mut LastAdvice) -> Result<Option<(Advice, String)>> {
+        tokio::time::sleep(POLL_PERIOD).await;
+        self.check_processes()?;
+        let (advice, text) = self.advice().await?;
+        match last {
+            Some((known, since)) if *known == advice => {
+                Ok((since.elapsed() >= STEADY).then_some((advice, text)))
+            }
+            _ => {
+                self.log(format!("status: {advice:?} {text}"));
+                *last = Some((advice, Instant::now()));
+                Ok(None)
+            }
+        }
+    }
+
+    /// The manual's step after the rejoin of a wiped region. No crisis names it.
+    async fn create_homeless(&self) -> Result<()> {
+        let regions = std::mem::take(&mut self.faults.borrow_mut().lack_homeless);
+        for region in regions {
+            self.must_run(&create(HOMELESS, region, false)).await?;
+            super::eventually(async || self.has_preloaded(region, HOMELESS).await).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn status(&self) -> Result<Json> {
@@ -181,7 +235,8 @@ impl Drill<'_> {
             }
         }
         if let Some(line) = remedy.command.map(|words| words.join(" ")) {
-            ensure!(!line.contains("--force"), "the remedy `{line}` uses force");
+            let may_force = self.history.borrow().may_need_force();
+            ensure!(may_force || !line.contains("--force"), "the remedy `{line}` uses force");
             let line = if self.can_recover(&line) { RECOVER } else { line.as_str() };
             let code = self.undisturbed(line).await?;
             ensure!([0, REFUSED, TIMED_OUT].contains(&code), "`{line}` exited with {code}");

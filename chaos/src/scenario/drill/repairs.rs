@@ -14,7 +14,7 @@
 
 mod groups;
 mod nodes;
-mod plan;
+pub(super) mod plan;
 mod stops;
 mod undo;
 
@@ -37,8 +37,8 @@ impl Drill<'_> {
             RepairStep::RecreateEmpty(region) => self.recreate_empty(region).await?,
             RepairStep::ExcuseWrites(region) => {
                 let (from, until) = (Duration::ZERO, self.now());
-                self.history.borrow_mut().unreplicated =
-                    Some(Period { region, namespace: None, from, until });
+                let period = Period { region, namespace: None, from, until };
+                self.history.borrow_mut().unreplicated = Some(period);
             }
             RepairStep::AwaitHome(region) => {
                 let opened = eventually(async || self.is_home(region, AUTOMATIC).await).await;

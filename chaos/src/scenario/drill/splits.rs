@@ -6,7 +6,7 @@
 //! * `success_is_whole`: every region then has the new number of partitions, and east is the home.
 //! * `acked_survives`: with a strict home, no counter goes back.
 
-mod plan;
+pub(super) mod plan;
 
 use super::check::{ADVICE_WORKS, SUCCESS_IS_WHOLE};
 use super::names::EAST;

@@ -23,6 +23,12 @@ pub(super) enum Step {
         region: Name,
         outgoing: bool,
     },
+    /// Cuts one link, until `from` is started.
+    CutLink {
+        from: Name,
+        to: Name,
+        both_ways: bool,
+    },
     /// Sends SIGSTOP to a region's processes.
     Freeze(Name),
     /// Brings a region's processes and network back.
@@ -64,6 +70,16 @@ pub(super) enum Step {
     Repairs(RepairStep),
     /// Disturbs a split in all clusters, and repeats it until it succeeds.
     Split(SplitRun),
+    /// The regions are healthy, and the next steps change that. With several faults it is compound.
+    BeginEpisode {
+        is_compound: bool,
+    },
+    /// Follows the remedies until all is healthy.
+    EndEpisode,
+    /// Follows the remedies that need no lost site.
+    Advise,
+    /// Waits for garbage collection, in the regions that no peer holds back.
+    Collect,
 }
 
 /// A run of `namespace split --all-clusters` with a second event.

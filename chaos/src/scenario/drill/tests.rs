@@ -1,4 +1,4 @@
-use super::check::{History, Loss, Period, Write};
+use super::check::{Episode, History, Loss, Period, Write};
 use super::names::{HOMELESS, Name};
 use super::plan::DrillPlan;
 use std::collections::BTreeSet;
@@ -81,7 +81,7 @@ fn a_missing_write_must_be_saved_or_destroyed() {
         (false, false, Some(peer), 1),
         (true, true, Some(peer), 0),
     ] {
-        let mut history = History { destroyed, ..history(&["east"]) };
+        let mut history = History { destroyed: Vec::from_iter(destroyed), ..history(&["east"]) };
         history.writes[0].confirmed = confirmed;
         let saved = keys(if saved { &["0"] } else { &[] });
         assert_eq!(history.lost(&keys(&[]), &saved).len(), violations, "{case:?}");
@@ -102,7 +102,7 @@ fn only_values_in_finished_cut_off_files_count_as_saved() {
 #[test]
 fn a_partial_backup_is_excused_only_until_its_region_can_know_of_the_loss() {
     let isolated = vec![until("east", 30), until("west", 30)];
-    let history = History { isolated, destroyed: Some(until("east", 25)), ..History::default() };
+    let history = History { isolated, destroyed: vec![until("east", 25)], ..History::default() };
     let excused = |(region, second)| {
         let during = Duration::from_secs(second)..Duration::from_secs(second + 1);
         history.is_unaware_of_loss(region, "default", during)
@@ -122,14 +122,14 @@ fn automatic_plans_cover_every_loss_with_every_event_and_run_no_repair() {
 
 #[test]
 fn after_a_takeover_no_other_region_may_acknowledge_a_later_write() {
-    let loss = Some(Loss { from: Duration::ZERO, until: Duration::from_secs(30) });
-    let lost = |regions: &[Name]| History { loss, ..history(regions) };
+    let loss = Loss { from: Duration::ZERO, until: Duration::from_secs(30) };
+    let lost = |regions: &[Name]| History { losses: vec![loss], ..history(regions) };
     assert_eq!(lost(&["east", "west", "west"]).overlapping(), []);
     assert_eq!(lost(&["east", "west", "north"]).overlapping().len(), 1);
     let mut late = lost(&["east", "west", "east"]);
     assert_eq!(late.overlapping().len(), 1);
     assert_eq!(late.lost_despite_waiting(&keys(&["0", "1"])).len(), 1);
-    let wiped = History { destroyed: Some(until("east", 20)), ..late.clone() };
+    let wiped = History { destroyed: vec![until("east", 20)], ..late.clone() };
     assert!(wiped.overlapping().is_empty() && wiped.lost_despite_waiting(&keys(&["1"])).is_empty());
     // Only the reply was late.
     late.writes[2].sent = late.writes[0].sent;
@@ -186,4 +186,48 @@ fn only_writes_that_no_intact_copy_had_may_vanish_with_a_damaged_one() {
     assert_eq!(history.lost(&none, &none).len(), 3);
     assert_eq!(history.lost(&needed, &none), []);
     assert_eq!(history.lost_despite_waiting(&needed), []);
+}
+
+fn episode(from: u64, until: u64, is_compound: bool) -> Episode {
+    Episode { from: Duration::from_secs(from), until: Duration::from_secs(until), is_compound }
+}
+
+#[test]
+fn only_several_faults_at_once_may_cut_off_a_write_that_waited() {
+    let restored = Period { from: Duration::from_secs(10), ..until("west", 45) };
+    for case @ (episode, destroyed, violations) in [
+        (episode(15, 30, true), None, 0),
+        (episode(15, 30, false), None, 1),
+        (episode(5, 15, true), None, 1),
+        (episode(40, 50, true), None, 1),
+        (episode(40, 50, true), Some(restored), 0),
+        (episode(40, 50, false), Some(restored), 1),
+        (episode(40, 50, true), Some(until("west", 45)), 1),
+        (episode(15, 30, false), Some(until("east", 16)), 0),
+        (episode(5, 15, false), Some(until("east", 10)), 1),
+    ] {
+        let (episodes, destroyed) = (vec![episode], Vec::from_iter(destroyed));
+        let history = History { episodes, destroyed, ..history(&["east"]) };
+        assert_eq!(history.lost_despite_waiting(&keys(&[])).len(), violations, "{case:?}");
+    }
+}
+
+#[test]
+fn no_number_of_wipes_excuses_the_loss_of_a_confirmed_write() {
+    let (destroyed, episodes) =
+        (vec![until("east", 30), until("west", 60)], vec![episode(15, 70, true)]);
+    let mut history = History { destroyed, episodes, ..history(&["east", "west", "north"]) };
+    assert_eq!(history.lost(&keys(&[]), &keys(&[])).len(), 1);
+    history.writes.iter_mut().for_each(|it| it.confirmed = true);
+    assert_eq!(history.lost(&keys(&[]), &keys(&[])).len(), 3);
+}
+
+#[test]
+fn force_is_allowed_only_after_a_wipe_beside_another_fault() {
+    let allows = |episode| {
+        let (episodes, destroyed) = (vec![episode], vec![until("east", 20)]);
+        History { episodes, destroyed, ..History::default() }.may_need_force()
+    };
+    let episodes = [episode(15, 30, true), episode(15, 30, false), episode(25, 30, true)];
+    assert_eq!(episodes.map(allows), [true, false, false]);
 }

@@ -16,7 +16,7 @@
 
 mod claim;
 mod import;
-mod plan;
+pub(super) mod plan;
 mod readers;
 mod results;
 mod run;
@@ -173,7 +173,7 @@ impl Drill<'_> {
                 && self.restore_markers(region).await
                 && let Ok(missing) = self.missing(region, DEFAULT, markers()).await
                 && !missing.is_empty()
-                && self.history.borrow().destroyed.is_none_or(|it| it.until < began)
+                && self.history.borrow().destroyed.iter().all(|it| it.until < began)
                 // A region that has closed meanwhile may be discarding its writes.
                 && self.accepts_writes(region, DEFAULT).await.is_ok()
             {

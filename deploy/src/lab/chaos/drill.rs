@@ -9,7 +9,7 @@ use crate::lab::machines::save_state;
 use crate::lab::world::{DemoWorld, has_forwarding_port};
 use crate::serve::Stop;
 use anyhow::Result;
-use flotilla_chaos::scenario::{Drill, DrillPlan};
+use flotilla_chaos::scenario::{Drill, DrillCoverage, DrillPlan, DrillSelection};
 use std::path::Path;
 use std::time::Instant;
 
@@ -28,28 +28,42 @@ pub(super) async fn run(
             "a drill's seed chooses its topology: omit --datacenters, --syncers and --mode",
         ));
     }
-    let began = Instant::now();
+    let (began, selection) = (Instant::now(), selection(args));
+    let mut coverage = DrillCoverage::new(selection);
     loop {
         let dir = dir.join(format!("seed-{seed}"));
         if dir.exists() {
             return Err(Exit::usage(format!("{} exists: choose another --dir", dir.display())));
         }
-        let plan = match (args.damage, args.auto) {
-            _ if args.tools => DrillPlan::tools(seed),
-            _ if args.repairs => DrillPlan::repairs(seed),
-            _ if args.splits => DrillPlan::splits(seed),
-            (true, _) => DrillPlan::damaged(seed),
-            (false, true) => DrillPlan::automatic(seed),
-            (false, false) => DrillPlan::of(seed),
+        let plan = match args.mixed {
+            true => DrillPlan::mixed(seed, selection),
+            false => selection.unwrap_or(DrillSelection::Procedures).plan(seed),
         };
         let verdict = run_plan(args, &plan, &dir, stop).await?;
+        if verdict == Verdict::Passed {
+            coverage.add(&plan);
+        }
         let is_time_up = began.elapsed().as_secs() / 60 >= args.minutes.unwrap_or(0);
         if verdict != Verdict::Passed || is_time_up {
+            if args.mixed {
+                println!("{coverage}");
+            }
             return Ok(verdict);
         }
         std::fs::remove_dir_all(&dir)?;
         seed = seed.wrapping_add(1);
     }
+}
+
+fn selection(args: &ChaosArgs) -> Option<DrillSelection> {
+    let options = [
+        (args.tools, DrillSelection::Tools),
+        (args.repairs, DrillSelection::Repairs),
+        (args.splits, DrillSelection::Splits),
+        (args.damage, DrillSelection::Damage),
+        (args.auto, DrillSelection::Automatic),
+    ];
+    options.into_iter().find_map(|(is_set, selection)| is_set.then_some(selection))
 }
 
 async fn run_plan(

@@ -112,6 +112,10 @@ pub struct ChaosArgs {
     /// In drill, disturb a split of a synced namespace in all clusters. The seed chooses its home.
     #[arg(long, conflicts_with_all = ["auto", "damage", "tools", "repairs"])]
     splits: bool,
+    /// In drill, mix three to five accidents and operator steps. The seed chooses the kind of home.
+    /// With one of the five options above, mix only its accidents. Needs strace and redis-server.
+    #[arg(long)]
+    mixed: bool,
     /// Number of process kills in storm (default 100) or join (default 5).
     #[arg(long)]
     kills: Option<usize>,
@@ -365,13 +369,14 @@ pub fn run(args: ChaosArgs) -> anyhow::Result<ExitCode> {
             Exit::usage(format!("{error}, {}", others.join(", ")))
         })?),
     };
-    let ChaosArgs { auto, damage, tools, repairs, splits, .. } = args;
+    let ChaosArgs { auto, damage, tools, repairs, splits, mixed, .. } = args;
     let flags = [
         ("auto", auto),
         ("damage", damage),
         ("tools", tools),
         ("repairs", repairs),
         ("splits", splits),
+        ("mixed", mixed),
     ];
     for (flag, is_set) in flags {
         if is_set && !args.is(DRILL) && (flag, args.one()) != ("auto", Some(One::DiskFull)) {

@@ -34,6 +34,7 @@ impl Drill<'_> {
             Damage::NoDatagrams(a, b) => self.set_loss(a, b, 1.0)?,
         }
         self.faults.borrow_mut().injected = Some(Injected { damage, tracer });
+        self.record_isolation();
         Ok(())
     }
 
@@ -49,6 +50,7 @@ impl Drill<'_> {
             Damage::OneWayCut(..) => self.world.heal()?,
             Damage::NoDatagrams(a, b) => self.set_loss(a, b, 0.0)?,
         }
+        self.record_isolation();
         Ok(())
     }
 

@@ -17,6 +17,7 @@
 //! repair all must become healthy by itself. Before the repair, the drill runs the commands that
 //! the problems in `status` name.
 
+use crate::scenario::drill::incidents::DrillSelection;
 use crate::scenario::drill::names::{
     AUTOMATIC, EAST, HOMELESS, MANUAL, NORTH, Name, REGIONS, WEST, WITNESS,
 };
@@ -96,12 +97,13 @@ impl DrillPlan {
                 steps
             }
         };
-        let (regions, title) = (&REGIONS[..regions], format!("{case:?}"));
-        DrillPlan { regions, namespaces: &NAMESPACES, seed, title, steps, automatic: Some(true) }
+        let plan = DrillPlan::case(DrillSelection::Damage, seed, format!("{case:?}"), steps);
+        let regions = &REGIONS[..regions];
+        DrillPlan { regions, namespaces: &NAMESPACES, automatic: Some(true), ..plan }
     }
 
     /// Whether it comes from [`DrillPlan::damaged`].
     pub(crate) fn has_damage(&self) -> bool {
-        self.namespaces.contains(&MANUAL)
+        self.is_case_of(DrillSelection::Damage)
     }
 }

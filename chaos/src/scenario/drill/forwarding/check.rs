@@ -109,7 +109,7 @@ impl Attempt {
             };
         }
         // A held reply can come after the end of a copy that had the write.
-        if let Some(destroyed) = history.destroyed.filter(|it| write.sent <= it.until) {
+        if let Some(destroyed) = history.destroyed.iter().find(|it| write.sent <= it.until) {
             write.at = write.at.min(destroyed.until);
         }
         write
@@ -236,7 +236,7 @@ mod tests {
                 let (from, until) = (Duration::ZERO, Duration::from_secs(second));
                 Period { region, namespace: None, from, until }
             });
-            let history = History { destroyed, ..History::default() };
+            let history = History { destroyed: Vec::from_iter(destroyed), ..History::default() };
             let passes = |outcome, finals| {
                 let one = Attempt { from_standby, is_saved, ..attempt(outcome, finals) };
                 Attempts(vec![one]).lost(&history, &REGIONS[..regions], waits).is_empty()

@@ -16,7 +16,7 @@ const STOP_EFFECT_TIME: Duration = Duration::from_secs(4);
 impl Drill<'_> {
     /// Asks about each running member in random order. Those that it stops stay down.
     pub(super) async fn stop_approved(&self) -> Result<()> {
-        let mut members = self.world.members();
+        let mut members = Vec::from_iter(self.plan.regions.iter().flat_map(|it| self.members(it)));
         if self.plan.has_witness() {
             members.extend(self.members(WITNESS));
         }

@@ -3,6 +3,7 @@
 //! The kind of home, the second event and the command's state all change with every seed. Their
 //! numbers have no common factor. One event in four comes a random time after its state.
 
+use crate::scenario::drill::incidents::DrillSelection;
 use crate::scenario::drill::names::{EAST, HOMELESS, NAMESPACES, Name, REGIONS, WEST};
 use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, NOTICE, pick};
 use crate::scenario::drill::step::{SplitRun, Step};
@@ -105,13 +106,30 @@ impl DrillPlan {
         steps.push(Step::Split(run));
         let title = format!("{home:?} home + {event:?} at {stop_at}");
         let automatic = (home == Home::Strict).then_some(true);
-        DrillPlan { regions, namespaces, seed, title, steps, automatic }
+        let plan = DrillPlan::case(DrillSelection::Splits, seed, title, steps);
+        DrillPlan { regions, namespaces, automatic, ..plan }
     }
 
     /// Whether it comes from [`DrillPlan::splits`].
     pub(crate) fn has_split(&self) -> bool {
-        matches!(self.steps.last(), Some(Step::Split(_)))
+        self.is_case_of(DrillSelection::Splits)
     }
+}
+
+/// A split for a mixed drill, which has its own way to restore a region.
+pub(in crate::scenario::drill) fn any_run(has_home: bool, rng: &mut SmallRng) -> Step {
+    let mut events = EVENTS.to_vec();
+    events.retain(|it| match it {
+        Event::Restore => false,
+        Event::Switchover | Event::Failover => has_home,
+        _ => true,
+    });
+    let states = Vec::from_iter(STATES.into_iter().filter(|it| has_home || it.0.contains(':')));
+    let (stop_at, splitting) = pick(&states, rng);
+    let (namespace, partitions) = if has_home { ("default", 4) } else { (HOMELESS, 2) };
+    let steps = steps_of(pick(&events, rng), splitting, rng);
+    let (delay_ms, returns_home) = (None, has_home);
+    Step::Split(SplitRun { namespace, partitions, stop_at, delay_ms, steps, returns_home })
 }
 
 fn steps_of(event: Event, splitting: Name, rng: &mut SmallRng) -> Vec<Step> {

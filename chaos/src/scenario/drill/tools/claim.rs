@@ -98,8 +98,8 @@ mod tests {
                 confirmed: false,
             }
         });
-        let loss = Some(Loss { from: time(10), until: time(26) });
-        let history = History { writes: writes.to_vec(), loss, ..History::default() };
+        let losses = vec![Loss { from: time(10), until: time(26) }];
+        let history = History { writes: writes.to_vec(), losses, ..History::default() };
         let aftermath = Aftermath { history, abandoned: keys("cut"), returned: time(22) };
         for (region, began, until, warned, has, passes) in [
             (EAST, 12, 12, false, "old cut", true),

@@ -22,8 +22,9 @@
 //! at their first writes, and otherwise just before they start. Seeds 10 to 18 and 28 to 36 use
 //! `--wait-regions 1`, except in case 8.
 
-use crate::scenario::drill::names::{EAST, NAMESPACES, REGIONS};
-use crate::scenario::drill::plan::DrillPlan;
+use crate::scenario::drill::incidents::DrillSelection;
+use crate::scenario::drill::names::EAST;
+use crate::scenario::drill::plan::{DrillPlan, pick};
 use crate::scenario::drill::step::{Case, Step};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
@@ -53,25 +54,35 @@ impl DrillPlan {
         let (case, (kills, waits)) = (CASES[index % CASES.len()], ROUNDS[index / CASES.len()]);
         // Writes that wait are not cut off, so there would be nothing to apply.
         let waits = waits && case != Case::CutOff;
-        let is_midway = match case {
-            Case::Import | Case::InPlace | Case::CutOff => kills,
-            // It needs every region until it begins to write.
-            Case::Rebuild => true,
-            _ => false,
-        };
-        let mut loss = Vec::from_iter(is_midway.then_some(Step::AwaitToolWrite));
-        loss.push(Step::Cut(EAST));
-        if kills {
-            loss.extend([Step::WaitMs(rng.random_range(100..1000)), Step::Kill(EAST)]);
-        }
-        // The wait exceeds the time that east has to notice the end of its lease.
-        loss.extend([Step::AwaitTakeover, Step::WaitMs(rng.random_range(6000..8000))]);
         let name = if kills { "kill" } else { "cut" };
         let title = format!("{case:?} + {name}{}", if waits { ", --wait-regions 1" } else { "" });
-        let (regions, namespaces) = (&REGIONS[..2], &NAMESPACES[..1]);
-        let steps = vec![Step::Across(case, loss)];
-        DrillPlan { regions, namespaces, seed, title, steps, automatic: Some(waits) }
+        let steps = vec![across(case, kills, rng)];
+        let plan = DrillPlan::case(DrillSelection::Tools, seed, title, steps);
+        DrillPlan { automatic: Some(waits), ..plan }
     }
+}
+
+/// A case for a mixed drill. `waits` means `--wait-regions 1`.
+pub(in crate::scenario::drill) fn any_case(waits: bool, rng: &mut SmallRng) -> Step {
+    let cases = Vec::from_iter(CASES.into_iter().filter(|it| !waits || *it != Case::CutOff));
+    across(pick(&cases, rng), rng.random(), rng)
+}
+
+fn across(case: Case, kills: bool, rng: &mut SmallRng) -> Step {
+    let is_midway = match case {
+        Case::Import | Case::InPlace | Case::CutOff => kills,
+        // It needs every region until it begins to write.
+        Case::Rebuild => true,
+        _ => false,
+    };
+    let mut loss = Vec::from_iter(is_midway.then_some(Step::AwaitToolWrite));
+    loss.push(Step::Cut(EAST));
+    if kills {
+        loss.extend([Step::WaitMs(rng.random_range(100..1000)), Step::Kill(EAST)]);
+    }
+    // The wait exceeds the time that east has to notice the end of its lease.
+    loss.extend([Step::AwaitTakeover, Step::WaitMs(rng.random_range(6000..8000))]);
+    Step::Across(case, loss)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use crate::scenario::drill::check::SUCCESS_IS_WHOLE;
 use crate::scenario::drill::clients::{KEYS, numbered};
 use crate::scenario::drill::names::{EAST, Name, WEST};
 use crate::scenario::drill::step::Step;
-use crate::scenario::drill::{Drill, WAIT_MAX, eventually};
+use crate::scenario::drill::{Drill, WAIT_MAX, cut_off_files, eventually};
 use anyhow::{Context, Result, ensure};
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::Role;
@@ -69,8 +69,9 @@ impl Drill<'_> {
         self.make_automatic(false).await?;
         self.await_jobs(None).await?;
         let pd = self.members(EAST).into_iter().find(|it| it.role == Role::Pd).context("no PD")?;
-        let file = self.machines()?.data_dir(&pd.name).join("cut-off/cut-off-east.jsonl");
-        let saved = std::fs::read_to_string(file).context("east has no cut-off file")?;
+        let folder = self.machines()?.data_dir(&pd.name).join("cut-off");
+        let files = cut_off_files(&folder).context("east has no cut-off file")?;
+        let saved = files.iter().map(std::fs::read_to_string).collect::<Result<String, _>>()?;
         // The clients' writes stay abandoned, because west has reused their counter values.
         let key = format!("\"key\":\"{JOB}:");
         let jobs: String = saved.split_inclusive('\n').filter(|it| it.contains(&key)).collect();
