@@ -1,9 +1,12 @@
 //! Data that earlier releases stored opens whole, accepts further writes, and keeps replicating.
 
+mod fifth;
 mod first;
 pub mod fixture;
 mod fourth;
+mod interfaces;
 mod second;
+mod surface;
 mod third;
 mod witnessed;
 

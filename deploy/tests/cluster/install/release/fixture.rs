@@ -33,14 +33,20 @@ pub struct Namespace {
 /// Unpacks a fixture's data into `dir`, and returns what it should hold.
 pub fn unpack<T: DeserializeOwned>(name: &str, dir: &Path) -> T {
     let fixture = Path::new("tests/release").join(name);
-    let run = |command: &mut Command| {
-        let output = command.output().expect("tar and gzip are installed");
-        assert!(output.status.success(), "{command:?}: {}", output_text(&output));
-        output.stdout
-    };
     run(Command::new("tar").arg("-xJf").arg(fixture.join("data.tar.xz")).arg("-C").arg(dir));
-    let expected = run(Command::new("gzip").arg("-dc").arg(fixture.join("expected.json.gz")));
-    serde_json::from_slice(&expected).expect("the expected content")
+    read_json(&fixture.join("expected.json.gz"))
+}
+
+/// Reads a compressed JSON file.
+pub fn read_json<T: DeserializeOwned>(file: &Path) -> T {
+    let text = run(Command::new("gzip").arg("-dc").arg(file));
+    serde_json::from_slice(&text).expect("the expected content")
+}
+
+fn run(command: &mut Command) -> Vec<u8> {
+    let output = command.output().expect("tar and gzip are installed");
+    assert!(output.status.success(), "{command:?}: {}", output_text(&output));
+    output.stdout
 }
 
 /// The namespace has exactly the expected keys, with their types, expiries and values.
@@ -164,7 +170,7 @@ pub fn replays(redis: &mut Redis, steps: &[Step]) {
     }
 }
 
-fn word(value: &Json) -> String {
+pub fn word(value: &Json) -> String {
     value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }
 

@@ -44,9 +44,9 @@ struct CutOff {
 }
 
 #[derive(Deserialize)]
-struct NewWrites {
-    writes: Vec<Step>,
-    reads_after_writes: Vec<Step>,
+pub struct NewWrites {
+    pub writes: Vec<Step>,
+    pub reads_after_writes: Vec<Step>,
 }
 
 impl Clusters {

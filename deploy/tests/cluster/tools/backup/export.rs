@@ -33,6 +33,11 @@ impl Export {
         Export { dir: path(parent, &format!("op=it's [a] {format}*")), format, process: None }
     }
 
+    /// One that exists already.
+    pub fn at(dir: &Path, format: &'static str) -> Export {
+        Export { dir: dir.display().to_string(), format, process: None }
+    }
+
     pub fn follow(&mut self, options: &[&str]) {
         self.kill();
         let args = [&["export", "--follow", "--out", &self.dir, "--format", self.format], options];
@@ -361,6 +366,11 @@ fn exports_of_the_fourth_release_resume_without_a_gap() {
     resume_exports("0.4.0/standalone");
 }
 
+#[test]
+fn exports_of_the_fifth_release_resume_without_a_gap() {
+    resume_exports("0.5.0/standalone");
+}
+
 fn resume_exports(fixture: &str) {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
@@ -369,7 +379,7 @@ fn resume_exports(fixture: &str) {
     node.database("0").call(&["SET", "after the upgrade", "v"]);
     for format in ["jsonl", "parquet"] {
         let name = format!("export-{format}");
-        let export = Export { dir: path(&temp, &name), format, process: None };
+        let export = Export::at(&temp.path().join(&name), format);
         let before = export.files();
         assert_eq!(json!(before), expected["exports"][&name]);
         assert_eq!(json(node.tool(&["export", "--out", &export.dir]))["gaps"], 0);
