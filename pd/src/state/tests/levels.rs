@@ -111,7 +111,8 @@ fn a_member_can_be_downgraded_until_the_level_rises() {
 
 #[test]
 fn an_earlier_level_stays_in_use_until_the_last_member_and_the_peer_have_left_it() {
-    for (old, format) in [(FormatLevel::THREE, 3), (FormatLevel::FOUR, 4)] {
+    for old in (FormatLevel::THREE.0..NEW.0).map(FormatLevel) {
+        let format = u32::from(old.0);
         let mut world = World::upgraded_from(old);
         assert_eq!(world.ask_at(old, heartbeat("n1")), PdResponse::Done);
         world.beat(&["n2", "n3"], &["s1"]);

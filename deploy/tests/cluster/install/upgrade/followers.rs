@@ -8,6 +8,7 @@ use crate::tools::backup::archive::{caught_up, follow};
 use crate::tools::backup::data::{assert_same, contents};
 use crate::tools::backup::export::Export;
 use crate::tools::backup::sources::logs;
+use flotilla_topology::policy::FormatLevel;
 use std::path::Path;
 
 const DEMO: [&str; 6] = ["--datacenters", "east", "--nodes", "1", "--partitions", "1"];
@@ -42,7 +43,7 @@ fn followers_of_the_fourth_release_are_reported_and_continue_without_a_gap_once_
     install(Path::new(binary()), &site.program);
     site.restart("east-pd");
     site.restart_without_waiting("east-n1");
-    demo.status_says(", format level 5");
+    demo.status_says(&format!(", format level {}", FormatLevel::CURRENT));
     let stalled = write("SET mark 2; DEL a");
     for (process, command) in [(&mut old_archiver, "backup"), (&mut old_exporter, "export")] {
         demo.archive_status_shows(&format!("`flotilla {command} --follow` and upgrade it"), 1);

@@ -1,4 +1,4 @@
-//! Rolling upgrades from releases 0.2.0 to 0.4.0, during which a home moves between the releases.
+//! Rolling upgrades from releases 0.2.0 to 0.5.0, during which a home moves between the releases.
 //!
 //! It moves in both directions: by switchover from 0.2.0 on, and by automatic failover from 0.3.0
 //! on.
@@ -195,6 +195,18 @@ fn a_rolling_upgrade_from_the_fourth_release_with_automatic_failovers_loses_noth
     site.demo.refuses(ALONE_AFTER, "format level 5");
     upgrade_both_regions(&site, 4);
     site.demo.moves_home(ALONE_AFTER);
+    site.demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rolling_upgrade_from_the_fifth_release_with_automatic_failovers_loses_nothing() {
+    let released = released_binary("0.5.0");
+    let _machine = alone();
+    let site =
+        Installation::start(&released, &[&DEMO[..], &["--witness", "--no-sentinel"]].concat());
+    prepare(&site, &["--auto", "--wait-regions", "1"]);
+    upgrade_both_regions(&site, 5);
     site.demo.stop();
 }
 
