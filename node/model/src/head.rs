@@ -1,5 +1,6 @@
 //! A key's metadata row: its type register, key tombstone and expiry, and the element of a string.
 
+mod rejoin;
 mod unseen_writes;
 
 use crate::element::Element;

@@ -1,6 +1,6 @@
 //! A cluster is fenced, both sides go on, and it comes back with its data.
 
-use crate::harness::{Demo, eventually, light, output_text};
+use crate::harness::{Demo, eventually, light, output_text, run};
 use serde_json::Value as Json;
 
 /// Raises the incarnation in the configuration of a cluster's PD, and restarts the cluster.
@@ -30,6 +30,16 @@ fn links_are(demo: &Demo, state: &str) {
     });
 }
 
+/// Waits until east has no deleted or expired row left.
+fn east_has_collected(demo: &Demo) {
+    eventually("east has collected what it deleted", || {
+        let census = output_text(&demo.tool(&["census"]));
+        let mut east = census.lines().filter(|line| line.contains("east-n")).peekable();
+        let clean = |line: &str| line.split_whitespace().skip(3).all(|number| number == "0");
+        if east.peek().is_some() && east.all(clean) { Ok(()) } else { Err(census.clone()) }
+    });
+}
+
 #[test]
 fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     let _machine = light();
@@ -55,15 +65,7 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
         west.call(&["DEL", &format!("old:{}", number + 50)]);
     }
     // Nobody holds back what east deletes: it is forgotten.
-    eventually("east has forgotten what it deleted", || {
-        let census = output_text(&demo.tool(&["census"]));
-        let mut east = census.lines().filter(|line| line.contains("east-n"));
-        let clean = |line: &str| {
-            let numbers: Vec<&str> = line.split_whitespace().skip(1).collect();
-            numbers.iter().skip(2).all(|number| *number == "0")
-        };
-        if east.all(clean) { Ok(()) } else { Err(census) }
-    });
+    east_has_collected(&demo);
     demo.ctl(&["heal"]);
 
     raise_incarnation(&demo, "west");
@@ -95,4 +97,72 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     demo.tombstones_are_collected();
     demo.verify_equal();
     demo.stop();
+}
+
+/// East removes expiries in every way while west is fenced, and collects the removals. `rejoin`
+/// brings west back.
+fn removed_expiries_stay_removed(demo: Demo, regions: &[&str], rejoin: impl FnOnce(&Demo)) {
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["SET", "account", "v", "EX", "900"], "OK");
+    run(&mut east, "HSET cart old 1; RPUSH jobs old; SET lease v; HSET profile f v");
+    for key in ["cart", "jobs", "lease"] {
+        east.call(&["EXPIRE", key, "900"]);
+    }
+    run(&mut east, "HEXPIRE profile 900 FIELDS 1 f");
+    demo.verify_equal();
+
+    demo.ctl(&["isolate", "west"]);
+    for region in regions.iter().filter(|region| **region != "west") {
+        demo.does(&["link", "fence", "west", "--cluster", region, "--force"]);
+    }
+    run(&mut east, "PERSIST account; DEL cart; HSET cart new 1; LPOP jobs; RPUSH jobs new");
+    run(&mut east, "HPERSIST profile FIELDS 1 f");
+    east_has_collected(&demo);
+    demo.ctl(&["heal"]);
+    rejoin(&demo);
+
+    demo.verify_equal();
+    for region in regions {
+        let mut redis = demo.redis(region, 0);
+        let times = run(&mut redis, "TTL account; TTL cart; TTL jobs; HTTL profile FIELDS 1 f");
+        assert_eq!(times, "-1; -1; -1; -1", "{region}");
+        assert_eq!(run(&mut redis, "GET account; HKEYS cart; LRANGE jobs 0 -1"), "v; new; new");
+        assert!(run(&mut redis, "TTL lease").parse::<i64>().unwrap() > 0, "{region}");
+    }
+    demo.tombstones_are_collected();
+    demo.stop();
+}
+
+fn with_home_in_east(regions: &[&str]) -> Demo {
+    let demo = Demo::start(&["--nodes", "1", "--datacenters", &regions.join(",")]);
+    demo.moves_home(&["namespace", "home", "default", "east"]);
+    demo
+}
+
+fn recover(demo: &Demo) {
+    demo.status_says("link rejoin west");
+    demo.does(&["recover", "--yes", "--timeout", "120s"]);
+}
+
+#[test]
+fn a_fenced_standby_brings_back_no_expiry() {
+    let (_machine, regions) = (light(), ["east", "west"]);
+    removed_expiries_stay_removed(with_home_in_east(&regions), &regions, recover);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_fenced_standby_of_three_regions_brings_back_no_expiry() {
+    let (_machine, regions) = (light(), ["east", "west", "north"]);
+    removed_expiries_stay_removed(with_home_in_east(&regions), &regions, recover);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_fenced_cluster_without_a_home_brings_back_no_expiry_and_is_warned_of() {
+    let _machine = light();
+    removed_expiries_stay_removed(Demo::start(&["--nodes", "1"]), &["east", "west"], |demo| {
+        let report = demo.does(&["link", "rejoin", "west"]);
+        assert!(report.contains("warning: without a home, some writes to `default`"), "{report}");
+    });
 }

@@ -4,13 +4,16 @@
 //! While the cluster was away, the others deleted data and garbage-collected the tombstones. A row
 //! that only the returning cluster has is therefore either new (the survivor never received it) or
 //! deleted (the survivor once had it). The watermarks of the sync snapshot decide which. Element
-//! tombstones, key tombstones, type registers and expiries are never dropped by this rule; they are
-//! always joined.
+//! tombstones, key tombstones and type registers are always joined. An expiry that the survivor has
+//! collected stays only where it can hide none of the survivor's values (`Head::void_revoked_expiry`).
+//!
+//! A key without unseen writes therefore ends exactly as the survivor has it. That is every key of a
+//! standby, whose rejoin thus has the result of a rewind.
 
 use crate::limits::step;
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
-use flotilla_base::flaws::{self, Flaw};
+use flotilla_base::flaws::{self, Flaw, LaterFlaw};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::Row;
 use flotilla_model::{Effect, Element, Parts, Type};
@@ -36,7 +39,8 @@ pub struct SurvivorRange<'c> {
 pub type RejoinCursor = (Bytes, Bytes);
 
 /// Drops the local writes that the survivor has deleted. Each row read is subtracted from `budget`.
-/// Returns where to resume if the range was not finished.
+/// Returns where to resume if the range was not finished. The transaction's GC horizon must be the
+/// survivor's.
 ///
 /// # Panics
 /// In a namespace that is not synced.
@@ -46,25 +50,13 @@ pub fn cover(
     budget: &mut usize,
 ) -> io::Result<Option<RejoinCursor>> {
     assert!(txn.is_synced(), "only synced namespaces rejoin after a fence");
-    let theirs: BTreeMap<Bytes, &Element> = coverage.effects.iter().map(row_and_element).collect();
+    let theirs: BTreeMap<Bytes, &Effect> =
+        coverage.effects.iter().map(|effect| (row_of(effect), effect)).collect();
     let (heads, left) = rows(txn, &coverage.heads, budget)?;
     for (row, _) in heads {
         let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)? else { continue };
-        let mut key = txn.load_metadata(slot, &key)?;
-        let had = |stamp| (coverage.had)(slot, stamp);
-        let mut after = key.head.string.next_to(of(&theirs, &row), had);
-        if after != key.head.string {
-            after.trim(key.head.floor);
-        }
-        let expiry_dropped = flaws::has(Flaw::CoverageOfAll) && drops_expiry(coverage, &key, had);
-        if expiry_dropped {
-            key.head.expiry = None;
-        }
-        if after != key.head.string || expiry_dropped {
-            key.head.string = after;
-            txn.queue_bare(&key)?;
-            txn.save(key);
-        }
+        let key = txn.load_metadata(slot, &key)?;
+        cover_head(txn, key, theirs.get(&row).copied(), |stamp| (coverage.had)(slot, stamp))?;
     }
     if let Some(next) = left {
         txn.update_indexes()?;
@@ -78,7 +70,12 @@ pub fn cover(
             continue;
         };
         let before = txn.read_element(&value)?;
-        let mut after = before.next_to(of(&theirs, &row), |stamp| (coverage.had)(slot, stamp));
+        let theirs = element_of(theirs.get(&row).copied());
+        let had = |stamp| (coverage.had)(slot, stamp);
+        let mut after = before.next_to(theirs, had);
+        if after.has_expiry() && !flaws::has_later(LaterFlaw::RemovedExpiryRejoins) {
+            after.drop_unpassed_expiries(theirs, txn.context.forgotten_ms, had);
+        }
         let mut key = match last.take().filter(|last| last.slot == slot && last.name == key) {
             Some(last) => last,
             None => txn.load_metadata(slot, &key)?,
@@ -102,15 +99,39 @@ pub fn cover(
     Ok(left.map(|next| (coverage.heads.end.clone(), next)))
 }
 
-/// Whether the rejoin rule would drop the key's expiry if it applied to expiries. Only an injected
-/// bug uses this.
-fn drops_expiry(coverage: &SurvivorRange<'_>, key: &Key, had: impl Fn(Stamp) -> bool) -> bool {
-    let has_expiry = |effect: &Effect| match effect {
-        Effect::Head { key: name, head, .. } => *name == key.name && head.expiry.is_some(),
-        Effect::Element { .. } => false,
-    };
-    let end = key.head.expiry.as_ref();
-    end.is_some_and(|end| had(end.stamp)) && !coverage.effects.iter().any(has_expiry)
+/// Drops what the survivor, whose row is `theirs`, has removed of a key's string and expiry.
+fn cover_head(
+    txn: &mut Txn<'_>,
+    mut key: Key,
+    theirs: Option<&Effect>,
+    had: impl Fn(Stamp) -> bool,
+) -> io::Result<()> {
+    let their_head = theirs.and_then(|effect| match effect {
+        Effect::Head { head, .. } => Some(head),
+        Effect::Element { .. } => None,
+    });
+    let mut after = key.head.string.next_to(element_of(theirs), &had);
+    let string_changed = after != key.head.string;
+    if string_changed {
+        after.trim(key.head.floor);
+        key.head.string = after;
+    }
+    let expiry = key.head.expiry;
+    if flaws::has(Flaw::CoverageOfAll) {
+        let is_theirs = their_head.is_some_and(|head| head.expiry.is_some());
+        key.head.expiry = expiry.filter(|expiry| is_theirs || !had(expiry.stamp));
+    } else if !flaws::has_later(LaterFlaw::RemovedExpiryRejoins) {
+        key.head.void_revoked_expiry(their_head, txn.context.forgotten_ms, &had);
+    }
+    if key.head.expiry != expiry {
+        txn.follow_replaced_expiry(&mut key)?;
+        key.lower_gc_horizon(Type::String, key.head.string.earliest_visible(key.floor));
+    } else if !string_changed {
+        return Ok(());
+    }
+    txn.queue_bare(&key)?;
+    txn.save(key);
+    Ok(())
 }
 
 /// Stores the remainder of an element, and updates the count and the indexes.
@@ -138,16 +159,14 @@ pub(super) fn row_of(effect: &Effect) -> Bytes {
     }
 }
 
-fn row_and_element(effect: &Effect) -> (Bytes, &Element) {
-    match effect {
-        Effect::Head { head, .. } => (row_of(effect), &head.string),
-        Effect::Element { element, .. } => (row_of(effect), element),
-    }
-}
-
-fn of<'e>(theirs: &BTreeMap<Bytes, &'e Element>, row: &Bytes) -> &'e Element {
+/// The element of a row, which is empty if there is no row.
+fn element_of(effect: Option<&Effect>) -> &Element {
     static NONE: Element = Element { register: None, resets: Vec::new(), sums: Vec::new() };
-    theirs.get(row).copied().unwrap_or(&NONE)
+    match effect {
+        Some(Effect::Head { head, .. }) => &head.string,
+        Some(Effect::Element { element, .. }) => element,
+        None => &NONE,
+    }
 }
 
 /// Reads a range within the budget and the size limit of a step. Also returns the first unread row.

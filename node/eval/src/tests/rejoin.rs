@@ -1,5 +1,7 @@
 //! Rejoin of a fenced cluster with a surviving one.
 
+use super::field_expiry::{expect, maintain};
+use super::field_renewal::{sharing, ship, show};
 use super::world::World;
 use crate::merge::rejoin::{SurvivorRange, cover};
 use flotilla_model::{Effect, keys};
@@ -69,7 +71,7 @@ fn a_number_that_the_peer_deleted_leaves_no_row() {
     let mut world = World::new(1, true);
     world.at(100).cmd("SET n 5");
     covered(&mut world, &[], 150, 100);
-    super::field_expiry::maintain(world.at(200));
+    maintain(world.at(200));
     assert!(world.rows.is_empty(), "{:?}", world.rows);
 }
 
@@ -111,5 +113,77 @@ fn surviving_rows_are_not_hidden_by_the_peers_gc_horizon() {
         away.cmd("PEXPIREAT h 90");
         away.cmd("PERSIST h");
         assert_eq!(away.cmd("HGETALL h"), "{\"mine\"=\"1\" \"theirs\"=\"1\"}", "budget {budget}");
+    }
+}
+
+/// West was fenced at 150 ms and rejoins at `ms`. East runs `meanwhile` after its snapshot.
+fn rejoin([east, west]: &mut [World; 2], ms: u64, meanwhile: &str) {
+    maintain(east.at(ms));
+    let snapshot = east.state();
+    let later = ship(east, meanwhile);
+    west.at(ms + 5).take(&snapshot);
+    west.forgotten_ms = east.forgotten_ms;
+    covered(west, &snapshot, 150, 100);
+    east.take(&west.state());
+    west.take(&later);
+}
+
+#[test]
+fn an_expiry_that_the_peer_removed_does_not_return() {
+    let expiring = "HSET k f 1; PEXPIREAT k 900";
+    for (shared, change, read, value) in [
+        ("SET k v PXAT 900", "PERSIST k", "GET k", r#""v""#),
+        ("SET k v PXAT 900", "DEL k; INCR k", "GET k", r#""1""#),
+        (expiring, "PERSIST k", "HLEN k", "1"),
+        (expiring, "DEL k; HSET k g 2 h 3", "HLEN k", "2"),
+        ("RPUSH k a; PEXPIREAT k 900", "LPOP k; RPUSH k b c", "LLEN k", "2"),
+        ("SADD k a; PEXPIREAT k 900; SADD k b", "PERSIST k", "SCARD k", "2"),
+    ] {
+        // The old expiry is pending at the first return, and has passed at the second.
+        for ms in [300, 1000] {
+            let mut pair = sharing(shared);
+            ship(pair[0].at(200), change);
+            rejoin(&mut pair, ms, "EXISTS k");
+            show(&mut pair, ms + 10, &[("PEXPIRETIME k", "-1"), (read, value)]);
+            show(&mut pair, 2000, &[(read, value)]);
+        }
+    }
+}
+
+#[test]
+fn a_shortened_expiry_that_passed_does_not_give_way_to_the_old_one() {
+    let mut pair = sharing("HSET k f 1; PEXPIREAT k 900");
+    pair[0].at(200).cmd("PEXPIREAT k 250");
+    rejoin(&mut pair, 300, "HSET k g 2");
+    show(&mut pair, 1000, &[("HGETALL k", r#"{"g"="2"}"#)]);
+}
+
+#[test]
+fn what_the_peer_creates_during_the_rejoin_gets_no_old_expiry() {
+    for (shared, delete) in [
+        ("HSET k f 1; PEXPIREAT k 900", "DEL k"),
+        ("HSETEX k PXAT 900 FIELDS 1 f 1", "DEL k"),
+        ("HSETEX k PXAT 900 FIELDS 2 f 1 g 1", "HDEL k f g"),
+    ] {
+        let mut pair = sharing(shared);
+        pair[0].at(200).cmd(delete);
+        rejoin(&mut pair, 300, "HINCRBY k f 7");
+        show(&mut pair, 1000, &[("HGETALL k", r#"{"f"="7"}"#)]);
+    }
+}
+
+#[test]
+fn an_unseen_write_expires_with_its_key_unless_the_peer_kept_the_key() {
+    for (change, ms, left) in [
+        ("EXISTS k", 1000, "0"),
+        ("EXISTS k", 300, "0"),
+        ("DEL k", 300, "0"),
+        ("PERSIST k", 300, "2"),
+    ] {
+        let mut pair = sharing("HSET k f 1; PEXPIREAT k 900");
+        pair[0].at(200).cmd(change);
+        expect(pair[1].at(210), &[("HSET k g 2", "1")]);
+        rejoin(&mut pair, ms, "EXISTS k");
+        show(&mut pair, 1100, &[("HLEN k", left)]);
     }
 }

@@ -236,12 +236,16 @@ impl<'a> Txn<'a> {
     /// Whether writes follow the merge rules of format level 4: the namespace is synced, and this
     /// cluster and all its peers can read their state. Reads and merges never depend on this.
     pub(crate) fn merges_at_level_4(&self) -> bool {
-        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FOUR
+        self.merges_at(FormatLevel::FOUR)
     }
 
     /// The same for format level 5.
     pub(crate) fn merges_at_level_5(&self) -> bool {
-        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= FormatLevel::FIVE
+        self.merges_at(FormatLevel::FIVE)
+    }
+
+    fn merges_at(&self, level: FormatLevel) -> bool {
+        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= level
     }
 
     /// Whether tombstones yield, and writes keep the expiry that they see. A home has no concurrent
@@ -718,6 +722,11 @@ impl<'a> Txn<'a> {
         }
         let count = key.head.count.filter(|_| key.head.ty() == theirs.ty());
         key.head = Head { count, expiring: key.head.expiring, versions: Vec::new(), ..theirs };
+        self.follow_replaced_expiry(key)
+    }
+
+    /// Updates the cluster-local fields after a change of the expiry that may have uncovered rows.
+    pub(crate) fn follow_replaced_expiry(&mut self, key: &mut Key) -> io::Result<()> {
         self.note_earlier_expiry(key);
         key.floor = key.head.floor_at(self.context.now_ms);
         match key.head.ty().filter(|ty| ty.has_elements()) {

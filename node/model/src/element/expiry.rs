@@ -23,8 +23,8 @@
 //! * A key's expiry voids an older register too, but can lose a merge in one cluster and be
 //!   inherited by later expiries in another. A cluster notes such a loser in the garbage index, and
 //!   keeps the fields that it could uncover until every live cluster has the key's present expiry.
-//! * A rejoining cluster drops a register that the survivor has received and no longer has, if the
-//!   survivor still stores something that it would hide.
+//! * A rejoining cluster drops a register that the survivor has received and no longer has, unless
+//!   it may have passed there, or it ends only the cluster's own unseen writes.
 //!
 //! A value that was written below level 4, or before sync was enabled, holds its expiry itself.
 //! Each cluster replaces such a value with a tombstone on its own, within about a second and also
@@ -101,6 +101,12 @@ fn before(ms: u64) -> Floor {
     Floor::below(expiry_stamp(ms))
 }
 
+/// The expiry register or the kept expiry that a reset stores.
+#[inline]
+fn expiry_in(reset: &Reset) -> Option<ElementExpiry> {
+    ElementExpiry::of(reset).or_else(|| KeptFieldExpiry::of(reset).map(|kept| kept.as_register(0)))
+}
+
 impl Element {
     /// The expiry register, whether or not it applies. [`Element::deadline`] is what clients see.
     #[inline]
@@ -111,8 +117,7 @@ impl Element {
     /// The expiry register and the kept expiry, whether or not they apply.
     #[inline]
     pub(super) fn expiries(&self) -> impl Iterator<Item = ElementExpiry> {
-        let kept = |reset| KeptFieldExpiry::of(reset).map(|kept| kept.as_register(0));
-        self.resets.iter().filter_map(move |it| ElementExpiry::of(it).or_else(|| kept(it)))
+        self.resets.iter().filter_map(expiry_in)
     }
 
     /// Whether it stores an expiry register or a kept expiry.
@@ -143,7 +148,7 @@ impl Element {
     /// A removal does not overrule it for the writes that have kept it. An older kept expiry does
     /// not count, since other clusters may have collected that.
     fn overrules(&self, expiry: ElementExpiry) -> bool {
-        let is_kept = || self.live_kept_expiry().is_some_and(|kept| kept.stamp > expiry.stamp);
+        let is_kept = || self.live_kept_expiry().is_some_and(|kept| kept.stamp >= expiry.stamp);
         let keeps = |it: &Register| {
             it.has_moved_expiry() || (it.value.is_none() && !it.is_expired() && is_kept())
         };
@@ -254,7 +259,7 @@ impl Element {
     }
 
     fn drop_expiry(&mut self) {
-        self.resets.retain(|reset| reset.slot != ORIGIN && KeptFieldExpiry::of(reset).is_none());
+        self.resets.retain(|reset| expiry_in(reset).is_none());
     }
 
     /// Whether it is invisible under `floor` and every later key tombstone. A tombstone that voids
@@ -269,6 +274,31 @@ impl Element {
         let expires = self.standing_expiry(floor).is_some_and(|expiry| expiry.at != 0);
         let stamps = self.expiry_stamps().filter(|stamp| expires && !floor.hides(*stamp));
         stamps.chain(self.earliest_visible(floor)).min()
+    }
+
+    /// Drops the expiries that a survivor has received and collected before their time, as its GC
+    /// horizon `horizon_ms` shows. They would end what it writes next. A rejoining cluster keeps
+    /// them with an unseen write, which must still expire. Call it after [`Element::next_to`].
+    #[doc(hidden)]
+    pub fn drop_unpassed_expiries(
+        &mut self,
+        theirs: &Element,
+        horizon_ms: u64,
+        had: impl Fn(Stamp) -> bool,
+    ) {
+        let has_unseen_write = self.register.iter().any(|register| !had(register.stamp))
+            || self.sums.iter().any(|sum| !had(sum.stamp))
+            || self.resets.iter().any(|reset| !had(reset.by) || !had(reset.stamp));
+        let horizon_ms = theirs.starts().map(|start| start.hlc.ms()).fold(horizon_ms, u64::min);
+        let is_revoked = |ours: &Reset| {
+            expiry_in(ours).is_some_and(|it| it.at.max(it.low) > horizon_ms)
+                && theirs
+                    .reset_of(ours.slot)
+                    .is_none_or(|it| (it.stamp, it.by) < (ours.stamp, ours.by))
+        };
+        if !has_unseen_write {
+            self.resets.retain(|reset| !is_revoked(reset));
+        }
     }
 
     /// Drops a rejoining cluster's expiry if the survivor has removed it and collected that removal:

@@ -14,7 +14,7 @@ use crate::sync::live_set::{self, LiveSet};
 use crate::sync::{batch, home, incarnation, incomplete, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::{RejoinCursor, STEP_BYTES_MAX, SurvivorRange, Txn};
+use flotilla_eval::{EvalContext, RejoinCursor, STEP_BYTES_MAX, SurvivorRange, Txn};
 use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Rows, View};
@@ -242,6 +242,7 @@ fn each_range(
     let now = proposer.clock_at(wall_ms);
     let synced = proposer.synced(context, rows)?;
     let at = eval_context(context, synced, context.stamp(now), now.ms(), now.ms());
+    let at = EvalContext { forgotten_ms: cut.forgotten_ms, ..at };
     let mut txn =
         Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let (mut budget, mut effects) = (REJOIN_ROWS_MAX, effects);
