@@ -15,6 +15,8 @@ pub mod history;
 pub mod workload;
 
 pub mod checkers;
+#[doc(hidden)]
+pub mod model;
 pub mod processors;
 pub mod vitals;
 

@@ -10,6 +10,7 @@ mod collect;
 mod crossing;
 mod disk_full;
 mod drill;
+mod equals_model;
 mod finish;
 mod flood;
 mod given_up;

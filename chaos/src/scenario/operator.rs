@@ -108,6 +108,7 @@ impl Trial<'_> {
                 words.collect()
             }
         };
+        let model = self.begin_model().await;
         let gate = self.gates[cluster].clone();
         let shut = gate.shut().await;
         self.tell(format!("stop client traffic to {cluster}"));
@@ -124,6 +125,7 @@ impl Trial<'_> {
         }
         let deleted = self.bulk(&first).write(FALLEN, command(&["DEL", "KEY"])).await;
         self.done(deleted.map_err(anyhow::Error::msg));
+        self.change_model(&model, &others).await;
         self.hold(&others).await;
         for other in &others {
             self.operate(other, cluster, LinkOp::Return).await;
@@ -135,6 +137,7 @@ impl Trial<'_> {
         }
         self.settle_merged().await;
         drop(shut);
+        self.check_model(model).await;
         for place in self.clusters() {
             let judge = |number: u64, reply: &crate::resp::Value| {
                 let found = reply.text()?;

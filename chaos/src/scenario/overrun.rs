@@ -119,6 +119,7 @@ impl Trial<'_> {
             size: *size,
         };
         self.write_doomed(&away).await;
+        let model = self.begin_model().await;
         let mut meters = Meters::new(self.world.census()).await;
         let merged = meters.total(MERGED_ROWS, &away.syncers);
         self.tell(format!("cut {} off", away.victim));
@@ -126,6 +127,7 @@ impl Trial<'_> {
             self.done(self.world.cut(&from, &to));
         }
         let cut = Instant::now();
+        self.change_model(&model, &self.clusters()).await;
         self.delete_doomed(&away).await;
         // So long that most of what was written since the cut is too old.
         let aged = budget.age < Duration::from_secs(600);
@@ -146,6 +148,7 @@ impl Trial<'_> {
         }
         // A cluster that was not fenced needs no new incarnation, so those steps would be wrong.
         let together = together && self.fenced;
+        self.change_model(&model, &self.clusters()).await;
         self.tell(format!("heal, {:.1?} after the cut", cut.elapsed()));
         self.done(self.world.heal());
         let gate = self.gates[&away.victim].clone();
@@ -167,6 +170,9 @@ impl Trial<'_> {
         // A key whose delete has not arrived yet is not a resurrection.
         for place in if back { self.clusters() } else { away.living.clone() } {
             self.look_for_doomed(&away, &place, 0..size.deletes).await;
+        }
+        if back {
+            self.check_model(model).await;
         }
         self.more_writes(&self.clusters(), self.settings.writes).await;
     }

@@ -95,6 +95,9 @@ fn done<T: Send + 'static>(value: T) -> BoxFuture<'static, T> {
 }
 
 impl World for FakeWorld {
+    fn has_all_commands(&self) -> bool {
+        false
+    }
     fn members(&self) -> Vec<Member> {
         self.members.clone()
     }

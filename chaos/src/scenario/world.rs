@@ -171,6 +171,12 @@ pub trait World: Send + Sync {
         None
     }
 
+    /// Whether its nodes are real ones, with every type and scripts.
+    #[doc(hidden)]
+    fn has_all_commands(&self) -> bool {
+        true
+    }
+
     /// What groups keep for a peer that lags, where that is little enough to be exceeded.
     fn backlog(&self) -> Option<Backlog> {
         None

@@ -9,6 +9,7 @@ pub mod cut_off;
 mod damaged_members;
 mod definition_takeovers;
 mod discovery;
+mod equals_model;
 mod failover_on_etcd;
 mod home_takeover;
 mod homes;

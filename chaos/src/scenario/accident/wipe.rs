@@ -12,6 +12,7 @@
 use super::recovery::{Keys, Supervisor, problems, retry};
 use crate::checkers::status_is_true;
 use crate::scenario::crossing;
+use crate::scenario::equals_model::Modelled;
 use crate::scenario::trial::Trial;
 use crate::scenario::world::{self, LinkView, Machines};
 use crate::workload::Gate;
@@ -50,6 +51,7 @@ impl Trial<'_> {
             overwritten_after: self.keys("overwritten-after-wipe", KEYS),
             written_after: self.keys("written-after-wipe", KEYS),
         };
+        let model = self.begin_model().await;
         let gate = self.gates[&wipe.cluster].clone();
         let shut = gate.shut().await;
         self.tell(format!("hold back the recorded clients of {}", wipe.cluster));
@@ -58,7 +60,8 @@ impl Trial<'_> {
             return;
         }
         self.erase(machines, &wipe).await;
-        if !self.serve_and_rejoin(machines, &wipe).await {
+        model.note_wipe(&wipe.cluster);
+        if !self.serve_and_rejoin(machines, &wipe, &model).await {
             return self.abandon_load(&format!("{} has not rejoined", wipe.cluster));
         }
         self.expect_keys(&wipe.shipped, Some("old")).await;
@@ -66,6 +69,7 @@ impl Trial<'_> {
         self.expect_keys(&wipe.deleted_at_peer, None).await;
         self.expect_keys(&wipe.overwritten_after, Some("new")).await;
         self.expect_keys(&wipe.written_after, Some("new")).await;
+        self.check_model(model).await;
         self.tell(format!("release the recorded clients of {}", wipe.cluster));
         drop(shut);
         self.more_writes(&self.clusters(), self.settings.writes).await;
@@ -99,7 +103,12 @@ impl Trial<'_> {
     }
 
     /// Writes to the empty cluster, waits for status to report the divergence, and repairs it.
-    async fn serve_and_rejoin(&mut self, machines: &dyn Machines, wipe: &Wipe) -> bool {
+    async fn serve_and_rejoin(
+        &mut self,
+        machines: &dyn Machines,
+        wipe: &Wipe,
+        model: &Modelled,
+    ) -> bool {
         let Wipe { cluster, peer, .. } = wipe;
         let (nodes, prefix) = (self.nodes_of(cluster), format!("empty:{}", self.mark));
         if let Err(why) = crossing::through_each(&nodes, &prefix, self.settings.patience).await {
@@ -111,6 +120,7 @@ impl Trial<'_> {
         self.write_keys(cluster, "SET", &wipe.overwritten_after, &["new"]).await;
         self.write_keys(cluster, "SET", &wipe.written_after, &["new"]).await;
         self.write_keys(peer, "DEL", &wipe.deleted_at_peer, &[]).await;
+        self.change_model(model, &self.clusters()).await;
         self.tell(format!("{cluster} has acknowledged writes after the wipe"));
         let rejoined = self.await_refusal(cluster).await && self.rejoin(machines, wipe).await;
         if let Some(probe) = probe {

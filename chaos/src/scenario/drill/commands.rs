@@ -143,6 +143,7 @@ impl Drill<'_> {
         if line.starts_with("namespace drop") && is_first {
             let dropped = Period { from: Duration::ZERO, until: until + DROP_DELAY, ..period };
             history.destroyed.push(dropped);
+            self.note_lost_writes(dropped);
         } else if line.starts_with("namespace create") && !history.writes.is_empty() {
             history.isolated.push(period);
         }

@@ -1,10 +1,11 @@
 //! Breaks and repairs regions, and records what that excuses in the history.
 
+use super::Drill;
 use super::check::Period;
 use super::names::{HOMELESS, Name, WITNESS};
 use super::step::Damage;
-use super::{Drill, cut_off_files};
 use crate::damage::copy_dir;
+use crate::model::cut_off;
 use crate::scenario::{Machines, world};
 use crate::wan::Path;
 use anyhow::{Context, Result};
@@ -190,20 +191,16 @@ impl Drill<'_> {
         }
         let destroyed = Period { region, namespace: None, from, until: self.now() };
         self.history.borrow_mut().destroyed.push(destroyed);
+        self.note_lost_writes(destroyed);
         self.restart(region).await
     }
 
     /// Moves the files of a region's automatic returns off its disk. Status has named them.
     fn fetch_cut_off_files(&self, region: Name) -> Result<()> {
         let folder = self.machines()?.data_dir(&self.process(region, Role::Pd)?).join("cut-off");
-        if folder.exists() {
-            for file in cut_off_files(&folder)? {
-                let number = cut_off_files(self.dir)?.len();
-                std::fs::rename(
-                    file,
-                    self.dir.join(format!("cut-off-{region}-pd-{number}.jsonl")),
-                )?;
-            }
+        for file in cut_off::files(&[folder])? {
+            let number = cut_off::files(&[self.dir])?.len();
+            std::fs::rename(file, self.dir.join(format!("cut-off-{region}-pd-{number}.jsonl")))?;
         }
         Ok(())
     }

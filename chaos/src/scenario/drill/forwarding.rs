@@ -70,7 +70,7 @@ impl Drill<'_> {
         self.plan.regions.iter().any(|region| self.forwarding_address(region).is_some())
     }
 
-    fn forwarding_address(&self, region: &str) -> Option<String> {
+    pub(super) fn forwarding_address(&self, region: &str) -> Option<String> {
         self.members(region).iter().find_map(|it| self.world.forwarding_address(&it.name))
     }
 

@@ -15,17 +15,21 @@
 //!   keys and accepts writes in the moved namespaces. After `recover`, every region has the keys.
 //! * `advice_works`: at most 12 remedies, none with `--force`, reach a healthy state within 120 s.
 //!   Then `verify` finds the regions equal, and each namespace has one writer.
+//! * `equals_model`, once the cut-off files are applied: see `equals_model`.
 //! * `forwarding_is_exact`, for the clients on the forwarding ports: see `forwarding`.
 //!
 //! To check the drill itself, set `FLOTILLA_FLAW` for a binary from `make build-checked`. It takes
 //! one protection out, and the seed must then fail: `LostStateTrusted` for seed 1,
-//! `FailbackDeletesFirst` for 2, `FailoverUnchecked` for 3, and `PeerHomesIgnored` for 4.
+//! `FailbackDeletesFirst` for 2, `FailoverUnchecked` for 3, and `PeerHomesIgnored` for 4. With
+//! `--mixed`, that is `RemovedExpiryRejoins` for seed 214, `WatermarkOfAnyIncarnation` for 13264,
+//! and `CollectedRemovalsUnsaved` for 12908.
 
 mod automatic;
 mod check;
 mod clients;
 mod commands;
 mod damaged;
+mod equals_model;
 mod faults;
 mod forwarding;
 mod incidents;
@@ -86,6 +90,7 @@ pub struct Drill<'a> {
     faults: RefCell<faults::Faults>,
     history: RefCell<History>,
     attempts: RefCell<forwarding::Attempts>,
+    model: equals_model::State,
     taken: RefCell<Vec<tools::Taken>>,
     events: RefCell<Vec<(Duration, String)>>,
     violations: RefCell<Vec<Violation>>,
@@ -111,6 +116,7 @@ impl<'a> Drill<'a> {
             faults,
             history,
             attempts: RefCell::default(),
+            model: equals_model::State::default(),
             taken,
             events,
             violations,
@@ -128,6 +134,7 @@ impl<'a> Drill<'a> {
             if self.plan.has_repairs() {
                 Box::pin(self.check_repairs()).await;
             }
+            self.check_model().await;
         }
         self.check(SERVES, self.check_processes());
         if !self.report().passed() {
@@ -183,6 +190,7 @@ impl<'a> Drill<'a> {
         for (region, namespace) in self.copies() {
             eventually(async || self.has_preloaded(region, namespace).await).await?;
         }
+        Box::pin(self.prepare_model()).await?;
         self.await_healthy().await?;
         if let Some(waits) = self.plan.automatic {
             self.make_automatic(waits).await?;
@@ -203,6 +211,9 @@ impl<'a> Drill<'a> {
         tokio::select! {
             recovered = operator => recovered,
             _ = join_all(clients) => unreachable!("clients write until they are dropped"),
+            () = Box::pin(self.keep_changing_keys()) => {
+                unreachable!("clients write until they are dropped")
+            }
             _ = join_all(forwarders), if self.has_forwarding() => {
                 unreachable!("clients write until they are dropped")
             }
@@ -219,6 +230,7 @@ impl<'a> Drill<'a> {
         for step in steps {
             self.log(format!("step {step:?}"));
             Box::pin(self.take_step(step, during_command)).await?;
+            self.end_phase();
             self.check_processes()?;
         }
         Ok(())
@@ -340,13 +352,7 @@ impl<'a> Drill<'a> {
             }
             open.extend(self.accepts_writes(region, namespace).await.map(|()| namespace));
         }
-        let mut saved = cut_off_keys(self.dir)?;
-        for pd in self.world.members().iter().filter(|member| member.role == Role::Pd) {
-            let folder = self.machines()?.data_dir(&pd.name).join("cut-off");
-            if folder.exists() {
-                saved.extend(cut_off_keys(&folder)?);
-            }
-        }
+        let saved = cut_off_keys(&self.cut_off_files()?)?;
         let confirmed = history.writes.iter().filter(|it| it.confirmed).count();
         self.log(format!(
             "{} writes kept, {confirmed} confirmed, {} keys in cut-off files",
@@ -433,23 +439,11 @@ async fn eventually(condition: impl AsyncFn() -> Result<()>) -> Result<()> {
     retry(WAIT_MAX, attempt).await.map_err(anyhow::Error::msg)
 }
 
-/// The finished cut-off files of a directory.
-fn cut_off_files(dir: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.starts_with("cut-off-") && !name.ends_with(".partial") {
-            files.push(dir.join(name));
-        }
-    }
-    Ok(files)
-}
-
-/// The keys whose values are in those files.
-fn cut_off_keys(dir: &Path) -> Result<BTreeSet<String>> {
+/// The keys whose values are in these cut-off files.
+fn cut_off_keys(files: &[PathBuf]) -> Result<BTreeSet<String>> {
     let mut keys = BTreeSet::new();
-    for file in cut_off_files(dir)? {
-        for line in std::fs::read_to_string(&file)?.lines() {
+    for file in files {
+        for line in std::fs::read_to_string(file)?.lines() {
             let record: serde_json::Value =
                 serde_json::from_str(line).with_context(|| file.display().to_string())?;
             if record["op"] == "put" || record["op"] == "increment" {

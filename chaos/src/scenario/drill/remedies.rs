@@ -166,7 +166,11 @@ impl Drill<'_> {
                 Advice::EndRestore(region) => {
                     self.undisturbed(&format!("{ROLLBACK} --cluster {region}")).await?;
                 }
-                Advice::Healthy | Advice::RepeatSplit => return Ok(()),
+                Advice::Healthy => {
+                    self.note_recovery();
+                    return Ok(());
+                }
+                Advice::RepeatSplit => return Ok(()),
                 Advice::Follow(_) | Advice::Repair => continue,
             }
             last = None;
@@ -208,7 +212,7 @@ impl Drill<'_> {
             .with_context(|| format!("status printed no JSON: {output:?}"))
     }
 
-    /// The advice, and the text of its crisis.
+    /// The advice, and the text of its crisis or problems.
     async fn advice(&self) -> Result<(Advice, String)> {
         let status = self.status().await?;
         Ok(match status["crises"].get(0) {
@@ -219,7 +223,8 @@ impl Drill<'_> {
                 let mut clusters = status["clusters"].as_array().into_iter().flatten();
                 let restoring = clusters.find(|it| it["problems"].to_string().contains(ROLLBACK));
                 let region = restoring.and_then(|it| it["map"]["name"].as_str());
-                (region.map_or(Advice::Repair, |it| Advice::EndRestore(it.into())), String::new())
+                let text = Vec::from_iter(problems(&status)).join("; ");
+                (region.map_or(Advice::Repair, |it| Advice::EndRestore(it.into())), text)
             }
         })
     }
@@ -239,6 +244,7 @@ impl Drill<'_> {
             ensure!(may_force || !line.contains("--force"), "the remedy `{line}` uses force");
             let line = if self.can_recover(&line) { RECOVER } else { line.as_str() };
             let code = self.undisturbed(line).await?;
+            self.end_phase();
             ensure!([0, REFUSED, TIMED_OUT].contains(&code), "`{line}` exited with {code}");
         }
         Ok(())

@@ -66,7 +66,10 @@ impl Drill<'_> {
         let status = self.command(&line, pending::<()>()).await?.status;
         ensure!(status.success(), "`{line}` ended with {status}");
         let restore = "restore --from older --in-place --only-missing --scratch .";
-        self.must_run(&format!("{restore} --cluster {harmed}")).await
+        self.must_run(&format!("{restore} --cluster {harmed}")).await?;
+        // The restore has also undone the deletes that only the harmed copy had.
+        self.note_harmed_copy(harmed);
+        Ok(())
     }
 
     /// Checks the consumer groups. If any data is lost, also checks that the loss can be undone.

@@ -96,7 +96,8 @@ fn only_values_in_finished_cut_off_files_count_as_saved() {
         let record = serde_json::json!({ "key": format!("k{suffix}"), "op": op }).to_string();
         std::fs::write(dir.path().join(format!("cut-off-east.jsonl{suffix}")), record).unwrap();
     }
-    assert_eq!(super::cut_off_keys(dir.path()).unwrap(), keys(&["k", "k.1"]));
+    let files = crate::model::cut_off::files(&[dir.path()]).unwrap();
+    assert_eq!(super::cut_off_keys(&files).unwrap(), keys(&["k", "k.1"]));
 }
 
 #[test]
@@ -220,6 +221,17 @@ fn no_number_of_wipes_excuses_the_loss_of_a_confirmed_write() {
     assert_eq!(history.lost(&keys(&[]), &keys(&[])).len(), 1);
     history.writes.iter_mut().for_each(|it| it.confirmed = true);
     assert_eq!(history.lost(&keys(&[]), &keys(&[])).len(), 3);
+}
+
+#[test]
+fn a_wipe_excuses_no_write_of_an_earlier_episode() {
+    let lost = |episodes| {
+        let history =
+            History { episodes, destroyed: vec![until("east", 45)], ..history(&["east"]) };
+        history.lost(&keys(&[]), &keys(&[])).len()
+    };
+    assert_eq!(lost(vec![episode(15, 50, true)]), 0);
+    assert_eq!(lost(vec![episode(15, 30, true), episode(40, 50, false)]), 1);
 }
 
 #[test]

@@ -103,7 +103,7 @@ impl Drill<'_> {
             Case::ImportFollow => Box::pin(self.follow_import_across(loss)).await,
             Case::InPlace => Box::pin(self.restore_across(loss)).await,
             Case::CutOff => Box::pin(self.apply_across(loss)).await,
-            Case::Rebuild => Box::pin(self.rebuild_across(loss)).await,
+            Case::Rebuild => self.with_model_paused(Box::pin(self.rebuild_across(loss))).await,
         }
     }
 

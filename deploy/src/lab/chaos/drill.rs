@@ -9,6 +9,7 @@ use crate::lab::machines::save_state;
 use crate::lab::world::{DemoWorld, has_forwarding_port};
 use crate::serve::Stop;
 use anyhow::Result;
+use flotilla_chaos::model::Comparison;
 use flotilla_chaos::scenario::{Drill, DrillCoverage, DrillPlan, DrillSelection};
 use std::path::Path;
 use std::time::Instant;
@@ -30,6 +31,7 @@ pub(super) async fn run(
     }
     let (began, selection) = (Instant::now(), selection(args));
     let mut coverage = DrillCoverage::new(selection);
+    let mut compared = Comparison::default();
     loop {
         let dir = dir.join(format!("seed-{seed}"));
         if dir.exists() {
@@ -39,7 +41,7 @@ pub(super) async fn run(
             true => DrillPlan::mixed(seed, selection),
             false => selection.unwrap_or(DrillSelection::Procedures).plan(seed),
         };
-        let verdict = run_plan(args, &plan, &dir, stop).await?;
+        let verdict = run_plan(args, &plan, &dir, stop, &mut compared).await?;
         if verdict == Verdict::Passed {
             coverage.add(&plan);
         }
@@ -48,6 +50,7 @@ pub(super) async fn run(
             if args.mixed {
                 println!("{coverage}");
             }
+            println!("{compared}");
             return Ok(verdict);
         }
         std::fs::remove_dir_all(&dir)?;
@@ -71,6 +74,7 @@ async fn run_plan(
     plan: &DrillPlan,
     dir: &Path,
     stop: &mut Stop,
+    compared: &mut Comparison,
 ) -> Result<Verdict> {
     println!("{plan}");
     let spec = DemoSpec {
@@ -96,6 +100,7 @@ async fn run_plan(
         _ = stop.asked() => false,
     };
     let report = drill.report();
+    compared.add(drill.comparison());
     // Releases a hung disk, whose process could not stop otherwise.
     drop(drill);
     let verdict = if finished || !report.passed() {

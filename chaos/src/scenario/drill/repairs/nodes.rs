@@ -35,12 +35,14 @@ impl Drill<'_> {
         ensure!(output.status.success(), "`{line}` ended with {}", output.status);
         let drops_keys = String::from_utf8_lossy(&output.stdout).contains("drops all keys in");
         ensure!(drops_keys, "the repair dropped no keys, so the drill would prove nothing");
+        self.note_harmed_copy(region);
         self.start(region).await
     }
 
     pub(super) async fn lose_node(&self, region: Name) -> Result<()> {
         let node = self.process(region, Role::Node)?;
         self.world.kill(&node).await?;
+        self.note_harmed_copy(region);
         self.machines()?.add_node(region).await?;
         self.faults.borrow_mut().lost_node = Some(node);
         Ok(())

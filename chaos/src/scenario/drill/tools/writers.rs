@@ -9,12 +9,13 @@
 
 use super::DEFAULT;
 use super::run::OUTAGE_TIME;
+use crate::model::cut_off;
 use crate::scenario::drill::automatic::FAILBACK;
 use crate::scenario::drill::check::SUCCESS_IS_WHOLE;
 use crate::scenario::drill::clients::{KEYS, numbered};
 use crate::scenario::drill::names::{EAST, Name, WEST};
 use crate::scenario::drill::step::Step;
-use crate::scenario::drill::{Drill, WAIT_MAX, cut_off_files, eventually};
+use crate::scenario::drill::{Drill, WAIT_MAX, eventually};
 use anyhow::{Context, Result, ensure};
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::Role;
@@ -70,7 +71,8 @@ impl Drill<'_> {
         self.await_jobs(None).await?;
         let pd = self.members(EAST).into_iter().find(|it| it.role == Role::Pd).context("no PD")?;
         let folder = self.machines()?.data_dir(&pd.name).join("cut-off");
-        let files = cut_off_files(&folder).context("east has no cut-off file")?;
+        let files = cut_off::files(&[folder])?;
+        ensure!(!files.is_empty(), "east has no cut-off file");
         let saved = files.iter().map(std::fs::read_to_string).collect::<Result<String, _>>()?;
         // The clients' writes stay abandoned, because west has reused their counter values.
         let key = format!("\"key\":\"{JOB}:");
