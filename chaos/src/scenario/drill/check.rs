@@ -99,11 +99,19 @@ impl History {
         self.writes.iter().filter(|it| it.namespace != HOMELESS)
     }
 
+    /// Whether a write's own region may have had its only copy, and has lost it in that period.
+    /// Writes of earlier episodes are in every region, or in a cut-off file that the drill has kept.
+    fn takes_only_copy(&self, destroyed: Period, write: &Write) -> bool {
+        let episode = self.episodes.iter().rfind(|it| it.from <= destroyed.until);
+        destroyed.region == write.region
+            && destroyed.spans(write, Duration::ZERO)
+            && episode.is_none_or(|it| it.from <= write.at + LAG_MAX)
+    }
+
     /// The writes that an intact copy had.
     pub fn recoverable(&self) -> impl Iterator<Item = &Write> {
         self.writes.iter().filter(|write| {
-            let covers = |it: Period| it.region == write.region && it.spans(write, Duration::ZERO);
-            write.confirmed || !self.unreplicated.is_some_and(covers)
+            write.confirmed || !self.unreplicated.is_some_and(|it| self.takes_only_copy(it, write))
         })
     }
 
@@ -253,7 +261,7 @@ impl History {
                 let mut destroyed =
                     self.destroyed.iter().filter(|it| it.spans(write, Duration::ZERO));
                 let is_allowed = match write.confirmed {
-                    false => is_saved || destroyed.any(|it| it.region == write.region),
+                    false => is_saved || destroyed.any(|it| self.takes_only_copy(*it, write)),
                     // A copy that `WAITDC` confirmed was destroyed, or else the origin and its peers
                     // were lost in turn.
                     true => {

@@ -30,8 +30,8 @@ use std::time::Duration;
 
 /// The longest wait for garbage collection. A spared namespace keeps its tombstones.
 const COLLECTION_MAX: Duration = Duration::from_secs(15);
-/// The counts of `census --json` that collection brings to zero.
-const GARBAGE: [&str; 4] = ["dead_keys", "key_tombstones", "tombstones", "old_expiries"];
+/// The counts of `census --json` that collection brings to zero. A dead key may keep its metadata.
+const GARBAGE: [&str; 3] = ["key_tombstones", "tombstones", "old_expiries"];
 
 impl Drill<'_> {
     pub(super) fn begin_episode(&self, is_compound: bool) {

@@ -97,6 +97,12 @@ fn writes_survive_every_approved_stop_while_the_witness_is_down() {
     assert_passes_with(&["--repairs"], "3");
 }
 
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_wipe_between_two_crashes_leaves_what_the_model_allows() {
+    assert_passes_with(&["--mixed"], "40");
+}
+
 /// Runs a seed in which no copy is marked incomplete. Only a checked build injects that bug.
 fn assert_fails_unmarked(seed: &str, findings: &[&str]) {
     let (_machine, dir) = (light(), tempfile::tempdir().unwrap());
