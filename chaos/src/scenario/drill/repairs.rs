@@ -59,7 +59,7 @@ impl Drill<'_> {
     /// The manual's steps for an incomplete copy beside an older one.
     pub(super) async fn combine_copies(&self) -> Result<()> {
         let harmed = self.plan.harmed_region().context("no copy is whole, but none was harmed")?;
-        let older = plan::other(harmed);
+        let (older, from) = (plan::other(harmed), self.now());
         self.must_run(&format!("backup --cluster {older} --out older --allow-incomplete")).await?;
         // Keys are missing until the restore, so the usual check of a failover does not apply.
         let line = format!("failover --to {harmed} --force");
@@ -67,8 +67,9 @@ impl Drill<'_> {
         ensure!(status.success(), "`{line}` ended with {status}");
         let restore = "restore --from older --in-place --only-missing --scratch .";
         self.must_run(&format!("{restore} --cluster {harmed}")).await?;
-        // The restore has also undone the deletes that only the harmed copy had.
+        // The restore has also undone the deletes that the backup lacks, in both regions.
         self.note_harmed_copy(harmed);
+        self.note_lost_writes(Period { region: older, namespace: None, from, until: self.now() });
         Ok(())
     }
 
