@@ -364,13 +364,20 @@ impl NodeService {
             kinds::LINK_HISTORY => HistoryRequest::decode(payload).ok().map(|it| it.group),
             kinds::CHANGES => match ChangesRequest::decode(payload) {
                 Ok(ChangesRequest::Basis { group, .. }) => Some(group),
-                Ok(ChangesRequest::Page { query, .. }) => Some(query.group),
+                Ok(ChangesRequest::Page { query, .. } | ChangesRequest::Writes { query, .. }) => {
+                    Some(query.group)
+                }
                 _ => None,
             },
             _ => match SourceRequest::decode(payload) {
-                Ok(SourceRequest::Cut { group, .. }) => Some(group),
-                Ok(SourceRequest::Rows { .. } | SourceRequest::Drop { .. }) => return true,
-                _ => None,
+                Ok(
+                    SourceRequest::Cut { group, .. }
+                    | SourceRequest::CompareStates { group, .. }
+                    | SourceRequest::CompareKeys { group, .. },
+                ) => Some(group),
+                // The others read a snapshot that was already taken.
+                Ok(_) => return true,
+                Err(_) => None,
             },
         };
         self.routes.map().is_some_and(|map| {

@@ -4,7 +4,7 @@ use super::{NodeService, Pending, bad_payload, read_blocking};
 use bytes::Bytes;
 use flotilla_group::replica::export;
 use flotilla_group::sync::full::changes::{
-    self, ChangesAnswer, ChangesRequest, Entries, Page, Query,
+    ChangesAnswer, ChangesRequest, Entries, Query, read_page, read_writes,
 };
 use flotilla_net::transport::RpcRefused;
 use flotilla_raft::log::{GroupLog, Log};
@@ -30,13 +30,15 @@ impl NodeService {
                 read_blocking(cut.is_none().then_some(group), move || {
                     cut.map(|cut| snapshots.basis(cut)).transpose()?;
                     let log = routes.backups.log_of(query.group);
-                    let page = log.and_then(|log| read_page(&log, &query));
-                    Ok(ChangesAnswer::Page(page.unwrap_or_else(|error| {
-                        tracing::warn!(group = %query.group, %error, "cannot read the log for a full sync");
-                        None
-                    })))
+                    Ok(ChangesAnswer::Page(read_log(log, &query, read_page)))
                 })
             }
+            ChangesRequest::Writes { query, cut } => read_blocking(None, move || {
+                snapshots.basis(cut)?;
+                let log = routes.backups.log_of(query.group);
+                let (page, stamps) = read_log(log, &query, read_writes).unzip();
+                Ok(ChangesAnswer::Writes { page, stamps: stamps.unwrap_or_default() })
+            }),
             ChangesRequest::Digests { cut, ranges } => {
                 read_blocking(None, move || snapshots.digests(cut, &ranges))
             }
@@ -45,9 +47,19 @@ impl NodeService {
 }
 
 /// Blocks on the disk.
-fn read_page(log: &GroupLog, query: &Query) -> io::Result<Option<Page>> {
-    let read = |range: Range<u64>, bytes_max| {
-        Handle::current().block_on(log.read(range.start, range.end, bytes_max))
-    };
-    changes::read_page(&Entries { first: log.state().first, read: &read }, query)
+fn read_log<T>(
+    log: io::Result<GroupLog>,
+    query: &Query,
+    list: fn(&Entries<'_>, &Query) -> io::Result<Option<T>>,
+) -> Option<T> {
+    let listed = log.and_then(|log| {
+        let read = |range: Range<u64>, bytes_max| {
+            Handle::current().block_on(log.read(range.start, range.end, bytes_max))
+        };
+        list(&Entries { first: log.state().first, read: &read }, query)
+    });
+    listed.unwrap_or_else(|error| {
+        tracing::warn!(group = %query.group, %error, "cannot read the log for a full sync");
+        None
+    })
 }

@@ -227,11 +227,13 @@ fn changes() -> [Target; 2] {
         ChangesRequest::Basis { group: GROUP, cut: Some(5) },
         ChangesRequest::Page { query, cut: None },
         ChangesRequest::Digests { cut: 5, ranges: sample::stretches().into() },
+        ChangesRequest::Writes { query, cut: 5 },
     ];
     let replies = vec![
         ChangesAnswer::Basis(Some(basis)),
-        ChangesAnswer::Page(Some(page)),
+        ChangesAnswer::Page(Some(page.clone())),
         ChangesAnswer::Digests { states: states(), rest: sample::stretches().into() },
+        ChangesAnswer::Writes { page: Some(page), stamps: vec![sample::stamp(9, 3)] },
     ];
     [
         Target::new("changes request", requests, ChangesRequest::decode, ChangesRequest::encode),

@@ -331,10 +331,7 @@ impl Leader {
                 Notice::StayOpen(until) => home::stay_open(view, &context, moment, *until),
                 Notice::Guard(guard) => guard::adopt(view, guard),
                 Notice::Differs => incomplete::differs(view, &context),
-                Notice::AcceptLoss => {
-                    incomplete::clear(view);
-                    home::settle(view, &context, moment, None)
-                }
+                Notice::AcceptLoss => home::accept_loss(view, &context, moment),
                 Notice::Audit(checkpoint) => {
                     checkpoint.store(view);
                     Ok(())

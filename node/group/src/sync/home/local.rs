@@ -16,6 +16,8 @@ const VERSION: u8 = 1;
 const VERSION_CLOSED: u8 = 2;
 /// Like [`VERSION_CLOSED`], with `is_handed_over` set.
 const VERSION_HANDED_OVER: u8 = 3;
+/// Of a row with `has_accepted_loss`, which ends with `closed_at` and `is_handed_over`.
+const VERSION_LOSS: u8 = 4;
 /// The way to wait of a guard with `--alone-after`, whose value follows. Needs format level 5.
 const WAITS_FOR_A_TIME: u8 = 3;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
@@ -44,6 +46,9 @@ pub struct LocalRow {
     /// This standby has had all that clusters other than the home wrote before the assignment.
     /// A cluster that joins or returns later does not change that. Needs format level 5.
     pub is_handed_over: bool,
+    /// The group went on without rows that it had lost, and a fenced cluster may still have them.
+    /// That cluster must not take them for deleted. Needs format level 6.
+    pub has_accepted_loss: bool,
 }
 
 pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
@@ -78,6 +83,7 @@ impl LocalRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         let version = match (self.is_handed_over, self.closed_at != Hlc::ZERO) {
+            _ if self.has_accepted_loss => VERSION_LOSS,
             (true, _) => VERSION_HANDED_OVER,
             (false, true) => VERSION_CLOSED,
             (false, false) => VERSION,
@@ -96,13 +102,16 @@ impl LocalRow {
         if version >= VERSION_CLOSED {
             out.put_hlc(self.closed_at);
         }
+        if version == VERSION_LOSS {
+            out.put_bool(self.is_handed_over);
+        }
         out.seal(0);
         out.into_bytes()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<LocalRow, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        let version = value.first().copied().unwrap_or(VERSION).clamp(VERSION, VERSION_HANDED_OVER);
+        let version = value.first().copied().unwrap_or(VERSION).clamp(VERSION, VERSION_LOSS);
         from.version(version)?;
         let row = LocalRow {
             successors: from.option(|from| {
@@ -115,7 +124,11 @@ impl LocalRow {
             undone: take_gaps(&mut from)?,
             guard: take_guard(&mut from)?,
             closed_at: if version >= VERSION_CLOSED { from.hlc()? } else { Hlc::ZERO },
-            is_handed_over: version == VERSION_HANDED_OVER,
+            is_handed_over: match version {
+                VERSION_LOSS => from.bool()?,
+                _ => version == VERSION_HANDED_OVER,
+            },
+            has_accepted_loss: version == VERSION_LOSS,
         };
         from.finish()?;
         Ok(row)
@@ -153,6 +166,7 @@ mod tests {
             undone: Vec::new(),
             closed_at: Hlc::ZERO,
             is_handed_over: false,
+            has_accepted_loss: false,
             guard: Guard {
                 version: 7,
                 automatic: true,
@@ -185,5 +199,10 @@ mod tests {
         let handed_over = LocalRow { is_handed_over: true, ..closed };
         assert_eq!(handed_over.encode()[0], 3);
         assert_eq!(LocalRow::decode(&handed_over.encode()).unwrap(), handed_over);
+
+        let lossy = LocalRow { has_accepted_loss: true, ..handed_over };
+        let bytes = lossy.encode();
+        assert!(bytes[0] == 4 && unseal(&bytes).unwrap().ends_with(&[0, 6, 1]));
+        assert_eq!(LocalRow::decode(&bytes).unwrap(), lossy);
     }
 }

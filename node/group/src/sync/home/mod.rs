@@ -290,6 +290,9 @@ fn settle_inheriting(
         if row.follow(may_open, &peers, own, moment.now.ms()) {
             local.trusted_at = moment.now;
         }
+        if may_open && row.cut_off.is_empty() && row.judged.is_empty() {
+            local.has_accepted_loss = false;
+        }
     }
     if local != known_local && moment.level >= FormatLevel::THREE {
         local.write(view);
@@ -298,6 +301,19 @@ fn settle_inheriting(
         row.write(view);
     }
     Ok(())
+}
+
+/// Lets an incomplete group go on without the rows that it has lost.
+pub(crate) fn accept_loss(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+) -> io::Result<()> {
+    if incomplete::Mark::read(view)?.is_some() && moment.level >= FormatLevel::SIX {
+        LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
+    }
+    incomplete::clear(view);
+    settle(view, context, moment, None)
 }
 
 /// Keeps an open group open up to a later incarnation (rule 3). One that has gone on without a peer

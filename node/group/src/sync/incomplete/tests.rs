@@ -138,6 +138,22 @@ fn a_fence_accepts_no_loss_but_an_operator_and_the_removal_of_all_peers_do() {
 }
 
 #[test]
+fn an_accepted_loss_is_remembered_while_a_fenced_cluster_may_have_the_rows() {
+    let row = keys::single(keys::HOME_LOCAL);
+    for has_lost in [false, true] {
+        let mut solo = with_home(1);
+        if has_lost {
+            lose(&mut solo, &[HOLE]);
+        }
+        solo.set_peers(2, &[], &[2, 3]);
+        solo.assign(2, 1);
+        notify(&mut solo, Notice::AcceptLoss);
+        assert_eq!(solo.line("SET k v"), "+OK");
+        assert_eq!(LocalRow::decode(&solo.rows[&row]).unwrap().has_accepted_loss, has_lost);
+    }
+}
+
+#[test]
 fn a_home_without_live_peers_goes_on_after_losing_only_the_end_of_its_log() {
     let mut solo = with_home(1);
     solo.set_peers(2, &[], &[2, 3]);

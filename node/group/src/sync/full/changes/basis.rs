@@ -73,6 +73,10 @@ impl Basis {
         if incomplete::of_replica(&view, meta.clock)?.is_some() || is_installing(rows)? {
             return Ok(None);
         }
+        let local = LocalRow::read(&view)?;
+        if local.has_accepted_loss {
+            return Ok(None);
+        }
         let cursors = cursor::read_view(&view)?;
         Ok(Some(Basis {
             origin: context.origin,
@@ -83,7 +87,7 @@ impl Basis {
             heard: SourceWatermark::of(&cursors),
             counting: reconcile::counting(&view, context.slots, &set)?,
             cold_starts: Record::read(&view)?.map_or(Vec::new(), |record| record.gaps),
-            undone: LocalRow::read(&view)?.undone,
+            undone: local.undone,
             parents: receipts::parents(&view, context.slots, &cursors)?,
         }))
     }
@@ -93,15 +97,29 @@ impl Basis {
     pub fn beyond(&self, others: &[Basis]) -> Option<Query> {
         let first = others.iter().map(|other| other.slots.first).min()?;
         let last = others.iter().map(|other| other.slots.last).max()?;
-        Some(Query {
-            group: self.group,
-            slots: self.slots.common(&SlotRange { first, last })?,
-            // `None` is the least.
-            since: others.iter().map(|other| self.ahead_since(other)).min()??,
-            after: None,
-            upto: self.applied,
-            bytes_left: self.stored_bytes.saturating_add(LOG_BYTES_EXTRA),
-        })
+        // `None` is the least.
+        let since = others.iter().map(|other| self.ahead_since(other)).min()??;
+        Some(Query { slots: self.slots.common(&SlotRange { first, last })?, ..self.since(since) })
+    }
+
+    /// The part of this group's log from a time on.
+    #[doc(hidden)]
+    pub fn since(&self, since: Hlc) -> Query {
+        let bytes_left = self.stored_bytes.saturating_add(LOG_BYTES_EXTRA);
+        let Basis { group, slots, applied: upto, .. } = *self;
+        Query { group, slots, since, after: None, upto, bytes_left }
+    }
+
+    /// The group's own writes that rewinds have undone.
+    #[doc(hidden)]
+    pub fn undone(&self) -> &[Gap] {
+        &self.undone
+    }
+
+    /// The source groups whose writes are covered by the watermarks of their children.
+    #[doc(hidden)]
+    pub fn parents(&self) -> &[SourceGroup] {
+        &self.parents
     }
 
     /// Whether looking up these many keys is faster than scanning all rows of the group.

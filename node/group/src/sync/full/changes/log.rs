@@ -8,9 +8,10 @@ use crate::messages::backup::{SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, ELEMENT, HEAD, RowKey};
+use flotilla_model::{decode_element, decode_head};
 use flotilla_raft::log::{Record, RecordKind};
-use flotilla_topology::stamp::Hlc;
-use std::collections::BTreeSet;
+use flotilla_topology::stamp::{Hlc, Stamp};
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
@@ -31,6 +32,31 @@ pub struct Entries<'a> {
 
 /// Reads the next page. `None` if the log is too short, or rows have changed that it does not name.
 pub fn read_page(log: &Entries<'_>, query: &Query) -> io::Result<Option<Page>> {
+    Ok(read_selected(log, query, |_| Ok(Some(Stamp::ZERO)))?.map(|(page, _)| page))
+}
+
+/// As [`read_page`], but only the keys that got a write or a tombstone from the query's time on,
+/// each with the latest timestamp. The log shows these after their rows have been collected.
+#[doc(hidden)]
+pub fn read_writes(log: &Entries<'_>, query: &Query) -> io::Result<Option<(Page, Vec<Stamp>)>> {
+    read_selected(log, query, |op| {
+        let RowOp::Put { key, value, .. } = op else { return Ok(None) };
+        let stamp = match key.first() {
+            Some(&HEAD) => decode_head(value).map_err(io::Error::other)?.max_stamp(),
+            Some(&ELEMENT) => decode_element(value).map_err(io::Error::other)?.max_stamp(),
+            _ => return Ok(None),
+        };
+        // Cluster 0 marks the time of an expiry that has passed.
+        Ok(Some(stamp).filter(|it| it.hlc >= query.since && it.cluster.0 != 0))
+    })
+}
+
+/// Lists the keys of the operations for which `select` has a timestamp.
+fn read_selected(
+    log: &Entries<'_>,
+    query: &Query,
+    select: impl Fn(&RowOp) -> io::Result<Option<Stamp>>,
+) -> io::Result<Option<(Page, Vec<Stamp>)>> {
     let end = query.upto.saturating_add(1);
     let after = match query.after {
         // A log that begins with the group's first entry reaches back to any time.
@@ -39,33 +65,40 @@ pub fn read_page(log: &Entries<'_>, query: &Query) -> io::Result<Option<Page>> {
     };
     let Some(after) = after else { return Ok(None) };
     let mut page = Page { keys: Vec::new(), last: after, read_bytes: 0 };
+    let mut stamps = Vec::new();
     if after >= query.upto {
-        return Ok(Some(page));
+        return Ok(Some((page, stamps)));
     }
     let records = (log.read)(after + 1..end, PAGE_BYTES)?;
     if records.first().is_none_or(|first| first.id.index != after + 1) {
         return Ok(None);
     }
-    let mut owners = BTreeSet::new();
+    let mut owners = BTreeMap::new();
     for record in records {
         page.last = record.id.index;
         page.read_bytes += record.payload.len() as u64;
         if record.kind == RecordKind::Normal {
             for op in Entry::decode(&record.payload).map_err(io::Error::other)?.ops {
+                let selected = select(&op)?;
                 let Some(row) = changed_row(op) else { return Ok(None) };
-                owners.extend(keys::owner(&row).map(|owner| row.slice_ref(owner)));
+                if let Some((owner, stamp)) = keys::owner(&row).zip(selected) {
+                    let latest = owners.entry(row.slice_ref(owner)).or_insert(stamp);
+                    *latest = stamp.max(*latest);
+                }
             }
         }
     }
-    for owner in &owners {
+    for (owner, stamp) in &owners {
         let head = keys::decode(&[&[HEAD], &owner[..]].concat()).map_err(io::Error::other)?;
         if let RowKey::Head { slot, key } = head
             && query.slots.contains(slot)
         {
             page.keys.push((slot, key));
+            stamps.push(*stamp);
         }
     }
-    Ok((owners.iter().map(Bytes::len).sum::<usize>() <= PAGE_NAME_BYTES_MAX).then_some(page))
+    let fits = owners.keys().map(Bytes::len).sum::<usize>() <= PAGE_NAME_BYTES_MAX;
+    Ok(fits.then_some((page, stamps)))
 }
 
 /// The first row that an operation changes, or `None` if it stands for changes of many keys.

@@ -9,7 +9,7 @@ use flotilla_base::codec::wire;
 use flotilla_model::full_state::RowRange;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
-use flotilla_topology::stamp::Hlc;
+use flotilla_topology::stamp::{Hlc, Stamp};
 
 const VERSION: u8 = 1;
 /// A key counts with its slot and its terminator.
@@ -65,12 +65,15 @@ pub enum ChangesRequest {
     Page { query: Query, cut: Option<u64> },
     /// The state digests of row ranges in a sync snapshot.
     Digests { cut: u64, ranges: Vec<RowRange> },
+    /// As `Page`, but only the keys that got a write or a tombstone. It needs format level 6.
+    Writes { query: Query, cut: u64 },
 }
 
-wire! { enum ChangesRequest, "a request for changed keys (1 to 3)" {
+wire! { enum ChangesRequest, "a request for changed keys (1 to 4)" {
     1 => Basis { group, cut: option(u64) },
     2 => Page { query, cut: option(u64) },
     3 => Digests { cut: u64, ranges: list(RANGES_MAX, RowRange::BYTES_MIN, RowRange) },
+    4 => Writes { query, cut: u64 },
 }}
 wire! { payload ChangesRequest, VERSION, shared }
 
@@ -84,13 +87,19 @@ pub enum ChangesAnswer {
         states: Vec<RangeDigest>,
         rest: Vec<RowRange>,
     },
+    /// A page, and the latest timestamp that its entries gave each of its keys.
+    Writes {
+        page: Option<Page>,
+        stamps: Vec<Stamp>,
+    },
 }
 
-wire! { enum ChangesAnswer, "an answer about changed keys (1 to 3)" {
+wire! { enum ChangesAnswer, "an answer about changed keys (1 to 4)" {
     1 => Basis(basis),
     2 => Page(page),
     3 => Digests {
         states: with(put_states, take_states),
         rest: list(RANGES_MAX, RowRange::BYTES_MIN, RowRange),
     },
+    4 => Writes { page, stamps: list(PAGE_KEYS_MAX, 9) },
 }}

@@ -16,7 +16,7 @@ mod messages;
 mod tests;
 
 pub use basis::Basis;
-pub use log::{Entries, read_page};
+pub use log::{Entries, read_page, read_writes};
 pub use messages::{ChangesAnswer, ChangesRequest, Page, Query};
 
 use bytes::Bytes;

@@ -138,6 +138,22 @@ fn the_log_is_read_from_the_last_entry_before_the_time() {
 }
 
 #[test]
+fn the_writes_in_a_log_leave_out_garbage_collection() {
+    let stamp = |hlc| Stamp { hlc: Hlc(hlc), cluster: ClusterId(1) };
+    let put = |key: &[u8], hlc| RowOp::Put {
+        key: keys::element(SLOT, key, Type::Set, b"m"),
+        value: encode_element(&Element::of(stamp(hlc), Bytes::new())),
+        parts: 0,
+    };
+    let ops = [put(b"a", 25), put(b"a", 21), delete("a"), delete("b"), put(b"c", 19)];
+    let log = Vec::from_iter(ops.into_iter().zip(1..).map(|(op, at)| record(at, 2, 30, op)));
+    let read = |range: Range<u64>, _| Ok(log[range.start as usize - 1..].to_vec());
+    let query = Query { upto: 5, ..basis(1, &[]).since(Hlc(20)) };
+    let (page, stamps) = read_writes(&Entries { first: 1, read: &read }, &query).unwrap().unwrap();
+    assert_eq!((page.keys, stamps), (vec![(SLOT, "a".into())], vec![stamp(25)]));
+}
+
+#[test]
 fn a_log_that_was_never_purged_is_never_too_short() {
     let log = [record(1, 2, 10, delete("a")), record(2, 2, 20, delete("b"))];
     for since in [0, 10] {
