@@ -59,6 +59,9 @@ struct ApplyArgs {
     /// can lose or duplicate its value.
     #[arg(long)]
     independent: bool,
+    /// Delete the keys and hash fields whose saved expiry has passed, unless they changed since.
+    #[arg(long)]
+    delete_expired: bool,
     #[command(flatten)]
     login: LoginArgs,
 }
@@ -74,8 +77,18 @@ pub fn run(args: &CutOffArgs) -> anyhow::Result<ExitCode> {
     }
     let (clusters, login) = (pds::clusters(args.state.as_ref())?, args.login.load()?);
     let journal = args.journal.clone().unwrap_or_else(|| args.file.with_file_name(JOURNAL_NAME));
-    let ApplyArgs { json, dry_run, retry_uncertain, merge, independent, .. } = *args;
-    let options = Options { login, journal, json, dry_run, retry_uncertain, merge, independent };
+    let ApplyArgs { json, dry_run, retry_uncertain, merge, independent, delete_expired, .. } =
+        *args;
+    let options = Options {
+        login,
+        journal,
+        json,
+        dry_run,
+        retry_uncertain,
+        merge,
+        independent,
+        delete_expired,
+    };
     let skipped = serve::block_on(async {
         let (all, mut stop) = (clusters.ask_all().await, Stop::listen()?);
         let home_of = |name: &str, line| clusters.nodes(&all, open_home(&all, name, line)?);

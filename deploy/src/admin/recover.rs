@@ -186,6 +186,7 @@ fn conclude(statuses: &[Status], report: &mut Report) {
         }
     }
     for saved in &report.saved {
+        lines.extend(saved.warnings.iter().map(|it| format!("warning: {}: {it}", saved.file)));
         if saved.records > 0 && saved.acknowledged != Acknowledged::None {
             let advice = saved.acknowledged.advice(&saved.file);
             lines.push(format!("warning: {} has writes that were cut off; {advice}", saved.file));

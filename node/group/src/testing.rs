@@ -6,12 +6,14 @@ use crate::leader::{Leader, LeaderClock, Work};
 use crate::messages::exec::Outcome;
 use crate::messages::sync::{RemoteBatch, RemoteEffect};
 use crate::messages::transaction::{Ask, Transaction, Watch, watched};
-use crate::proposer::{EntryOutcome, Proposer};
+use crate::proposer::{EntryOutcome, Proposer, gc_horizon};
+use crate::sync::live_set::LiveSet;
 use bytes::Bytes;
 use bytes::BytesMut;
 use flotilla_eval::large_writes::StepLimits;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::full_state::encode_effect;
+use flotilla_model::view::{Overlay, View};
 use flotilla_model::{Effect, Parts, effect_of};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{Protocol, Reply};
@@ -146,6 +148,20 @@ impl Solo {
     pub fn pass(&mut self, time: Duration) {
         self.waited += time;
         self.leader.rouse_due(&self.rows, self.clock()).unwrap();
+    }
+
+    /// Collects all garbage, as a group without a live peer does. Returns the GC horizon.
+    pub fn collect_alone(&mut self) -> u64 {
+        let set = LiveSet { version: 1, ..LiveSet::default() };
+        self.submit(Work::Live { set, answer: oneshot::channel().0 });
+        self.land();
+        for _ in 0..4 {
+            self.wall_ms += 1;
+            self.waited += Duration::from_secs(2);
+            self.leader.housekeep(&self.rows, self.clock()).unwrap();
+            self.land();
+        }
+        gc_horizon::read(&View::new(&self.rows, &mut Overlay::new())).unwrap()
     }
 
     /// Starts a new proposer. Entries that were proposed but not applied are lost.

@@ -14,6 +14,7 @@ use super::merge::Merge;
 use super::nodes::Nodes;
 use super::plan::{Decision, Reason, SavedKey};
 use super::report::Report;
+use super::written::{Logged, SinceSave};
 use anyhow::{Context, bail};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::text::printable;
@@ -57,6 +58,8 @@ pub struct Options {
     pub merge: bool,
     /// Also apply the keys that are linked to a skipped one.
     pub independent: bool,
+    /// Delete the keys and hash fields whose saved expiry has passed.
+    pub delete_expired: bool,
 }
 
 /// What to do with a batch.
@@ -85,6 +88,8 @@ pub(super) struct Task {
     commit: Option<UploadCommit>,
     /// The kind of a large write of this run whose reply was lost.
     unconfirmed: Option<Kind>,
+    /// Whether it adds a value that the home may have deleted, which no log can show any more.
+    is_unchecked: bool,
 }
 
 /// What follows a transaction.
@@ -109,6 +114,7 @@ impl Task {
             connection: 0,
             commit: None,
             unconfirmed: None,
+            is_unchecked: false,
         }
     }
 
@@ -179,6 +185,7 @@ pub(super) struct Applier<'a> {
     pub(super) report: &'a mut Report,
     pub(super) options: &'a Options,
     pub(super) links: Links,
+    pub(super) since_save: SinceSave,
 }
 
 impl Applier<'_> {
@@ -191,6 +198,7 @@ impl Applier<'_> {
         let keys = keys.into_iter().zip((0..self.connections.len()).cycle());
         let tasks = keys.map(|((number, mut saved), connection)| {
             saved.may_stage = self.nodes.map.level >= FormatLevel::FIVE;
+            saved.deletes_expired = self.options.delete_expired;
             let slot = self.settings.routing.slot(&saved.key);
             Task { connection, ..Task::new(number, saved, slot, self.journal) }
         });
@@ -230,14 +238,23 @@ impl Applier<'_> {
             let own: Vec<Task> = tasks.extract_if(.., |it| group.slots.contains(it.slot)).collect();
             let snapshot = nodes.current(group).await?;
             let mut reader = snapshot.keys(own.iter().map(|task| (task.slot, &task.saved.key)));
-            for task in own {
-                let home = &reader.next_key().await?;
+            let written = self.since_save.of(&snapshot).await?;
+            for mut task in own {
+                let mut home = reader.next_key().await?;
+                let first = &task.saved.records[0];
+                let log = written.zip(first.saved);
+                let logged = log.map_or(Logged::Unread, |(it, _)| it.get(task.slot, &first.key));
+                let later = logged.stamp().map(|it| it.hlc).filter(|it| Some(*it) > first.saved);
+                home.logged = later.unwrap_or_default();
+                task.is_unchecked |=
+                    (first.unchecked || logged == Logged::Unknown) && task.saved.creates(&home);
+                let home = &home;
                 let (saved, journal, now_ms) = (&task.saved, &*self.journal, wall_ms());
                 let merge = Merge { saved, home, journal, is_allowed, retry_uncertain, now_ms };
                 let decision = merge.decide(task.last);
                 if pass == Pass::Link {
                     let slot = (!self.settings.colocated).then_some(task.slot);
-                    self.links.add((task.number, slot), saved, &decision, now_ms)?;
+                    self.links.add((task.number, slot), (saved, home), &decision, now_ms)?;
                 } else if decision.leaves_records() {
                     self.links.skip(task.number);
                 }
@@ -291,7 +308,10 @@ impl Applier<'_> {
 
     fn finish(&mut self, task: &Task, write: &Write) {
         match write.left {
-            0 => self.report.apply(write.kind),
+            0 => {
+                self.report.apply(write.kind);
+                self.report.unchecked += u64::from(task.is_unchecked);
+            }
             left => self.skip(task, &Reason::Unmerged(left)),
         }
     }

@@ -1,14 +1,19 @@
 //! Compares a key in the returning cluster with the survivor's, and writes the records of what the
 //! survivor never received. Rows hold state, so a value that was overwritten again has no record.
 
+use super::collected::Past;
 use super::key::{KeyRows, arguments};
 use super::record::{Base, amount_json, text};
+use super::written::Logged;
 use bytes::Bytes;
 use flotilla_base::time::format_time;
 use flotilla_model::{Amount, Element, Register, Sum, Type};
 use flotilla_topology::stamp::Stamp;
 use serde_json::{Value, json};
 use std::collections::HashSet;
+
+/// The timestamp of a write, and the fields of its record that are not the same for the whole key.
+pub(super) type Part = (Stamp, Value);
 
 pub(super) struct Comparison<'a> {
     pub(super) returning: &'a KeyRows,
@@ -17,66 +22,98 @@ pub(super) struct Comparison<'a> {
     pub(super) arrived: &'a dyn Fn(Stamp) -> bool,
     /// Whether the returning cluster had a write, even if it has no row of it any more.
     pub(super) seen: &'a dyn Fn(Stamp) -> bool,
+    /// Whether it certainly had a write, and has lost no row since.
+    pub(super) had: &'a dyn Fn(Stamp) -> bool,
+    /// Of the returning cluster and of the survivor.
+    pub(super) ours: Past,
+    pub(super) theirs: Past,
     pub(super) now_ms: u64,
 }
 
 impl Comparison<'_> {
     pub(super) fn records(&self, namespace: &str, key: &[u8]) -> impl Iterator<Item = Value> {
-        let head = &self.returning.head;
-        let (base, floor) = (self.base().to_string(), head.floor_at(self.now_ms));
-        let elements =
-            self.returning.elements().flat_map(|(ty, name, it)| self.element_parts(ty, name, it));
-        let parts = self.key_parts().into_iter().chain(elements);
-        parts.filter(|(stamp, _)| self.is_cut_off(*stamp)).map(move |(stamp, mut record)| {
+        let is_unseen = self.has_unseen_write();
+        let has_removals = self.collected_removals(is_unseen).next().is_some();
+        let is_unexplained = !has_removals && !self.has_stored_write();
+        let have_expired = !is_unseen && self.have_only_expired();
+        let inferred = move || {
+            let removals = has_removals.then(|| self.collected_removals(is_unseen));
+            removals.into_iter().flatten().chain(self.outlived_parts(have_expired, is_unexplained))
+        };
+        let is_changed = is_unseen
+            || self.has_collected_persist()
+            || (!have_expired && self.dropped_by_survivor().next().is_some())
+            || inferred().any(|(_, record)| record["ambiguous"] == true);
+        let base = if is_changed { Base::Changed } else { self.base() }.to_string();
+        inferred().chain(self.stored_parts()).map(move |(stamp, mut record)| {
             record["namespace"] = namespace.into();
             record["key"] = text(key);
             record["time"] = format_time(stamp.hlc.ms()).into();
             record["timestamp"] = stamp.to_string().into();
             record["base"] = base.as_str().into();
-            if let Some(at) = head.deadline(self.now_ms) {
+            if let Some(at) = self.returning.head.deadline(self.now_ms) {
                 record["key_expires"] = format_time(at).into();
             }
-            if floor.hides(stamp) && record["op"] != "delete" {
-                record["obsolete"] = true.into();
+            if !is_changed && self.theirs.logged == Logged::Unknown {
+                record["unchecked"] = true.into();
             }
             record
         })
     }
 
-    fn is_cut_off(&self, stamp: Stamp) -> bool {
+    /// The cut-off writes of which a row is left.
+    fn stored_parts(&self) -> impl Iterator<Item = Part> {
+        let floor = self.returning.head.floor_at(self.now_ms);
+        let elements =
+            self.returning.elements().flat_map(|(ty, name, it)| self.element_parts(ty, name, it));
+        let parts = self.has_stored_write().then(|| self.key_parts().into_iter().chain(elements));
+        let parts = parts.into_iter().flatten().filter(|(stamp, _)| self.is_cut_off(*stamp));
+        parts.map(move |(stamp, mut record)| {
+            if floor.hides(stamp) && record["op"] != "delete" {
+                record["obsolete"] = true.into();
+            }
+            (stamp, record)
+        })
+    }
+
+    /// Whether a stored tombstone or expiry is saved as a delete of the key.
+    pub(super) fn has_stored_delete(&self) -> bool {
+        let is_delete =
+            |(stamp, record): &Part| record["op"] == "delete" && self.is_cut_off(*stamp);
+        self.has_stored_write() && self.key_parts().iter().any(is_delete)
+    }
+
+    /// Whether a row of the returning cluster has a cut-off write.
+    pub(super) fn has_stored_write(&self) -> bool {
+        self.returning.stamps().any(|stamp| self.is_cut_off(stamp))
+    }
+
+    pub(super) fn is_cut_off(&self, stamp: Stamp) -> bool {
         !stamp.is_zero() && !(self.arrived)(stamp)
     }
 
     fn base(&self) -> Base {
-        if self.has_unseen_write() || self.has_collected_delete() {
-            return Base::Changed;
-        }
+        let logged = self.logged_write().unwrap_or_default().hlc;
         Base::Unchanged {
             version: self.survivor.version(self.now_ms),
-            latest: self.survivor.latest().max(self.returning.latest()),
+            latest: self.survivor.latest().max(self.returning.latest()).max(logged),
             expires_ms: self.survivor.head.deadline(self.now_ms).unwrap_or(0),
         }
     }
 
-    /// Whether the survivor has a write or a tombstone that the cut-off writer did not know.
+    /// Whether the survivor has made a write or a delete that the cut-off writer did not know.
     fn has_unseen_write(&self) -> bool {
         let stored: HashSet<Stamp> = self.returning.stamps().collect();
         let last = stored.iter().copied().filter(|stamp| self.is_cut_off(*stamp)).max();
         let is_known = |stamp| stored.contains(&stamp) || (self.seen)(stamp);
-        self.survivor.stamps().any(|stamp| Some(stamp) > last || !is_known(stamp))
-    }
-
-    /// Whether the survivor has received a value that is still visible here, and no longer has it.
-    fn has_collected_delete(&self) -> bool {
-        let ours = self.returning.head.floor_at(self.now_ms);
-        let theirs = self.survivor.head.floor_at(self.now_ms);
-        self.returning.visible(self.now_ms).any(|(ty, name, element)| {
-            element.earliest_visible(ours).is_some_and(self.arrived)
-                && !self.survivor.element(ty, name).is_some_and(|it| it.exists(theirs))
+        let mut theirs = self.survivor.stamps().chain(self.theirs.logged.stamp());
+        theirs.any(|stamp| match last {
+            Some(last) => stamp > last || !is_known(stamp),
+            None => !is_known(stamp) && !(self.had)(stamp),
         })
     }
 
-    fn key_parts(&self) -> Vec<(Stamp, Value)> {
+    fn key_parts(&self) -> Vec<Part> {
         let head = &self.returning.head;
         // An expiry after which the key was written again has acted as a delete.
         let both_exist = self.returning.exists(self.now_ms) && self.survivor.exists(self.now_ms);
@@ -86,14 +123,16 @@ impl Comparison<'_> {
         // An overwrite of a string has a key tombstone too, which says nothing more.
         let is_set = head.string.register.as_ref().is_some_and(|it| it.stamp == deleted);
         let is_delete = !is_set && (deleted.cluster.0 != 0 || hides_theirs);
-        let expiry = head.expiry_register().map(|expiry| match expiry.at {
+        // An expiry that was set on another type does not apply.
+        let expiry = head.expiry_register().filter(|it| head.ty().is_none_or(|ty| ty == it.ty));
+        let expiry = expiry.map(|expiry| match expiry.at {
             0 => (expiry.stamp, json!({ "op": "persist" })),
             at => (expiry.stamp, json!({ "op": "expire", "expires": format_time(at) })),
         });
         is_delete.then(|| (deleted, json!({ "op": "delete" }))).into_iter().chain(expiry).collect()
     }
 
-    fn element_parts(&self, ty: Type, name: &Bytes, element: &Element) -> Vec<(Stamp, Value)> {
+    pub(super) fn element_parts(&self, ty: Type, name: &Bytes, element: &Element) -> Vec<Part> {
         let mut parts = Vec::new();
         let Some(named) = named(ty, name) else { return parts };
         let mut element = element.clone();
@@ -181,7 +220,7 @@ impl Comparison<'_> {
 }
 
 /// The fields that name an element; `None` for the counters and consumer groups of a stream.
-fn named(ty: Type, name: &Bytes) -> Option<Value> {
+pub(super) fn named(ty: Type, name: &Bytes) -> Option<Value> {
     let mut record = json!({ "type": ty.name() });
     if let Some(label) = ty.element_label() {
         record[label] = text(&ty.client_name(name)?);

@@ -4,6 +4,7 @@ use super::Acknowledged;
 use super::plan::SavedKey;
 use super::record::Record;
 use anyhow::{Context, anyhow, bail, ensure};
+use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
@@ -34,6 +35,10 @@ pub(super) struct Index {
     pub(super) records: u64,
     /// The records that are known not to have been acknowledged.
     pub(super) unacknowledged: u64,
+    /// Whether a record is a removal whose tombstone was collected.
+    pub(super) has_collected: bool,
+    /// The earliest time at which a record was saved, if any says so.
+    pub(super) saved: Option<Hlc>,
     runs: Vec<Run>,
 }
 
@@ -119,6 +124,8 @@ impl RecordFile {
             let index = indexes.entry(record.namespace).or_insert(new);
             index.records += 1;
             index.unacknowledged += u64::from(record.unacknowledged);
+            index.has_collected |= record.collected;
+            index.saved = index.saved.into_iter().chain(record.saved).min();
             if let Some(run) =
                 index.runs.last_mut().filter(|run| (run.key, run.end) == (key, start))
             {

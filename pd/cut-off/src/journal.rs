@@ -9,7 +9,7 @@
 
 use super::edits::Command;
 use super::key::digest;
-use super::save::sync_directory_of;
+use super::new_file::sync_directory_of;
 use super::staged::Replacement;
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, BufMut};

@@ -43,11 +43,13 @@ pub(super) fn payload(ty: Option<Type>, name: &Bytes, item: &Item) -> u64 {
 #[derive(Debug, Default)]
 pub(super) struct KeyRows {
     pub(super) head: Head,
+    /// The time of a write or delete since the save that only the group's log may show.
+    pub(super) logged: Hlc,
     elements: BTreeMap<(Type, Bytes), Element>,
 }
 
 /// The timestamps of the writes in a metadata row, apart from its string.
-pub(super) fn head_stamps(head: &Head) -> impl Iterator<Item = Stamp> {
+fn head_stamps(head: &Head) -> impl Iterator<Item = Stamp> {
     let stamps = [
         Some(head.floor.stamp),
         head.claim.map(|it| it.stamp),
@@ -61,6 +63,15 @@ pub(super) fn element_stamps(element: &Element) -> impl Iterator<Item = Stamp> {
     let registers =
         element.register.iter().map(|it| it.stamp).chain(element.expiry().map(|it| it.stamp));
     registers.chain(element.sums.iter().map(|it| it.stamp))
+}
+
+/// The timestamps of the writes in a row.
+pub(super) fn row_stamps(row: &Effect) -> impl Iterator<Item = Stamp> {
+    let (head, element) = match row {
+        Effect::Head { head, .. } => (Some(head), &head.string),
+        Effect::Element { element, .. } => (None, element),
+    };
+    head.into_iter().flat_map(head_stamps).chain(element_stamps(element))
 }
 
 impl KeyRows {

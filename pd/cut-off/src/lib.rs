@@ -1,7 +1,9 @@
 //! Saves the writes that a failover cut off as JSON Lines, and applies such a file.
 //!
-//! * `save` reads both clusters (`nodes`), and `compare` turns the rows of each key (`key`) into
-//!   records. `acknowledged` finds those for which no client got a success.
+//! * `save` reads both clusters (`nodes`), group by group (`source`). `coverage` says which writes
+//!   each has had, and `compare` turns the rows of each key (`key`) into records. `collected` adds
+//!   what no row shows any more, with the help of the logs (`written`). `acknowledged` finds the
+//!   records for which no client got a success.
 //! * `run` reads the `file` of `record`s, has `plan` or `merge` decide on each key, and writes
 //!   through `apply`, a large new value as `staged`. `links` keeps the keys of one write together,
 //!   the `journal` keeps a later run from repeating a write, and `report` prints.
@@ -12,25 +14,30 @@
 
 mod acknowledged;
 mod apply;
+mod collected;
 mod compare;
 mod connections;
 mod continuity;
+mod coverage;
 mod edits;
 mod file;
 mod journal;
 mod key;
 mod links;
 mod merge;
+mod new_file;
 mod nodes;
 mod plan;
 mod record;
 mod report;
 mod run;
 mod save;
+mod source;
 mod staged;
 #[cfg(test)]
 mod tests;
 mod unnamed;
+mod written;
 
 pub use acknowledged::Acknowledged;
 pub use apply::Options;

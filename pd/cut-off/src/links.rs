@@ -7,6 +7,8 @@
 //! * has a record with the same timestamp, as after `LMOVE`, `SMOVE`, `RENAME` or `MSET`,
 //! * would lose a value or member that the skipped key gains, as after a move whose source or
 //!   destination was written again,
+//! * gains a value or member that the skipped key keeps, although a removal whose tombstone was
+//!   collected would remove it,
 //! * has a removal in the millisecond of a `put` to the skipped key, as after a move by a
 //!   transaction or script, or
 //! * in a partitioned namespace, has a record in the same millisecond, as after any transaction or
@@ -16,7 +18,7 @@
 //! written before the key that loses it.
 
 use super::journal::Kind;
-use super::key::{hash, payload};
+use super::key::{KeyRows, hash, payload};
 use super::plan::{Decision, SavedKey};
 use super::record::{Op, Record};
 use anyhow::ensure;
@@ -41,6 +43,8 @@ enum Mark {
     Move(u64),
     /// A value that one key gained and another lost. It outlasts later writes, unlike a timestamp.
     Value(u64),
+    /// A value that one key lost by a collected removal, which has no timestamp, and another gained.
+    Collected(u64),
 }
 
 fn stamps(record: &Record) -> impl Iterator<Item = Stamp> + use<> {
@@ -76,20 +80,26 @@ pub(super) struct Links {
     skipped: Vec<usize>,
     /// How many skipped keys offer a mark.
     missing: HashMap<u64, usize>,
+    /// Whether any key has a removal whose tombstone was collected.
+    has_collected: bool,
 }
 
 impl Links {
+    pub(super) fn new(has_collected: bool) -> Links {
+        Links { has_collected, ..Links::default() }
+    }
+
     /// Adds a key before anything is written. `slot` is `None` in a colocated namespace, where one
     /// write may have any keys.
     pub(super) fn add(
         &mut self,
         (number, slot): (usize, Option<Slot>),
-        saved: &SavedKey,
+        (saved, home): (&SavedKey, &KeyRows),
         decision: &Decision,
         now_ms: u64,
     ) -> anyhow::Result<()> {
         let is_done = matches!(decision, Decision::Present(_) | Decision::Superseded);
-        if is_done || saved.has_expired(now_ms) {
+        if is_done || (saved.has_expired(now_ms) && decision.leaves_records()) {
             return Ok(());
         }
         // In a whole namespace, too many unrelated writes share a millisecond.
@@ -101,8 +111,9 @@ impl Links {
         // An increment takes no value from another key, and its lost amount is reported.
         let puts = || saved.effective().filter(|it| it.op == Op::Put);
         let moves = puts().flat_map(stamps).map(|stamp| Mark::Move(stamp.hlc.ms()));
-        let values = puts().map(|it| Mark::Value(payload(it.ty, &it.name, &it.item)));
-        let mut offers = hashes(slot, moves.chain(values));
+        let values = || puts().map(|it| payload(it.ty, &it.name, &it.item));
+        let removed = saved.collected_values(home, now_ms).into_iter().map(Mark::Collected);
+        let mut offers = hashes(slot, moves.chain(values().map(Mark::Value)).chain(removed));
         offers.extend(&writes);
         offers.sort_unstable();
         let mut losses = Vec::new();
@@ -113,7 +124,14 @@ impl Links {
             let removals = saved.records.iter().filter(|it| removes && it.op <= Op::Remove);
             let moves = removals.map(|it| Mark::Move(it.stamp.hlc.ms()));
             losses = hashes(slot, moves.chain(write.lost.iter().copied().map(Mark::Value)));
-            self.needs.extend(writes.iter().chain(&losses).map(|mark| (*mark, number)));
+            let gains = self.has_collected.then(|| hashes(slot, values().map(Mark::Collected)));
+            self.needs.extend(
+                writes
+                    .iter()
+                    .chain(&losses)
+                    .chain(gains.iter().flatten())
+                    .map(|mark| (*mark, number)),
+            );
         }
         self.marks += offers.len() + losses.len();
         ensure!(

@@ -27,7 +27,10 @@ impl Merge<'_> {
     pub(super) fn decide(&self, last: Option<Entry>) -> Decision {
         let Merge { saved, home, journal, now_ms, .. } = *self;
         let whole = saved.decide(home, last, self.retry_uncertain, now_ms);
-        let is_changed = matches!(whole, Decision::Skip(Reason::Changed | Reason::Unverifiable));
+        let is_changed = matches!(
+            whole,
+            Decision::Skip(Reason::Changed | Reason::Unverifiable | Reason::Ambiguous)
+        );
         let is_open = is_changed || matches!(whole, Decision::Write(_));
         if !is_open || last.is_some_and(Entry::has_begun) || saved.replaces() {
             return whole;
@@ -84,7 +87,10 @@ impl Merge<'_> {
 
     /// Whether the record adds or sets an element that the home has not touched.
     fn can_add(&self, record: &Record) -> bool {
-        if record.op != Op::Put || self.home.head.floor_at(self.now_ms).hides(record.stamp) {
+        if record.op != Op::Put
+            || record.ambiguous
+            || self.home.head.floor_at(self.now_ms).hides(record.stamp)
+        {
             return false;
         }
         let row = record.ty.and_then(|ty| self.home.element(ty, &record.name));

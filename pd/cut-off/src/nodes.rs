@@ -7,12 +7,12 @@ use flotilla_base::codec::Decoder;
 use flotilla_client::exit::{self, Exit};
 use flotilla_client::leader::{ask_leader, read_answer};
 use flotilla_group::sync::full::changes::{
-    Basis, ChangedKeys, ChangesAnswer, ChangesRequest, Next,
+    Basis, ChangedKeys, ChangesAnswer, ChangesRequest, Next, Page, Query,
 };
 use flotilla_group::sync::full::compare::Wanted;
 use flotilla_group::sync::full::export_request::{PARTS_MAX, SourceAnswer, SourceRequest};
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
-use flotilla_group::sync::rollback_detection::{Gap, History, HistoryRequest};
+use flotilla_group::sync::rollback_detection::{History, HistoryRequest};
 use flotilla_model::Effect;
 use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::tls::Tls;
@@ -20,7 +20,8 @@ use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, LogId, Role};
 use flotilla_topology::policy::FormatLevel;
-use flotilla_topology::slot::Slot;
+use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::stamp::Stamp;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -99,12 +100,17 @@ impl<'a> Nodes<'a> {
         names.filter_map(|name| Some((name, self.clients.get(name)?)))
     }
 
-    /// The cold starts of a group. A node of an earlier release does not tell them.
-    pub(super) async fn gaps(&self, group: &'a GroupInfo) -> anyhow::Result<Vec<Gap>> {
+    /// The history of a group, with its watermarks of `peer`. A node of an earlier release does not
+    /// tell it.
+    pub(super) async fn history(
+        &self,
+        group: &'a GroupInfo,
+        peer: Option<ClusterId>,
+    ) -> anyhow::Result<Option<History>> {
         if self.map.level < FormatLevel::THREE {
-            return Ok(Vec::new());
+            return Ok(None);
         }
-        let request = HistoryRequest { group: group.id, peer: None }.encode();
+        let request = HistoryRequest { group: group.id, peer }.encode();
         let send = |node: String| {
             let call = self
                 .clients
@@ -114,7 +120,7 @@ impl<'a> Nodes<'a> {
         };
         let replicas = Vec::from_iter(self.replicas(group).map(|(node, _)| node.clone()));
         match ask_leader(&replicas, send).await {
-            Ok(History { gaps, .. }) => Ok(gaps),
+            Ok(history) => Ok(Some(history)),
             Err(reason) => {
                 bail!("cannot query group {} of `{}`: {reason}", group.id, self.map.name)
             }
@@ -194,7 +200,7 @@ async fn ask(client: &NodeClient<'_>, request: Bytes) -> anyhow::Result<SourceAn
 pub(super) struct GroupSnapshot<'a> {
     client: &'a NodeClient<'a>,
     id: u64,
-    level: FormatLevel,
+    pub(super) level: FormatLevel,
     pub(super) meta: SyncSnapshotMeta,
 }
 
@@ -215,10 +221,34 @@ impl GroupSnapshot<'_> {
         Ok(basis)
     }
 
-    /// Reads the keys with writes that `others` may lack, or every row if the log cannot name them.
-    pub(super) async fn scan_beyond(&self, others: &[Basis]) -> anyhow::Result<Reader<'_>> {
-        let Some(basis) = self.basis().await? else { return Ok(self.scan()) };
-        let mut next = basis.beyond(others).map_or(Next::CompareAll, Next::Read);
+    /// Keeps its node from releasing it while only the other cluster is read.
+    pub(super) async fn keep(&self) -> anyhow::Result<()> {
+        self.basis().await.map(drop)
+    }
+
+    /// A page of the keys that were written, with their timestamps, if the log can name them.
+    pub(super) async fn writes(&self, query: Query) -> anyhow::Result<Option<(Page, Vec<Stamp>)>> {
+        if self.level < FormatLevel::SIX {
+            return Ok(None);
+        }
+        match self.ask_changes(ChangesRequest::Writes { query, cut: self.id }).await? {
+            ChangesAnswer::Writes { page: None, .. } => Ok(None),
+            ChangesAnswer::Writes { page: Some(page), stamps }
+                if page.keys.len() == stamps.len() =>
+            {
+                Ok(Some((page, stamps)))
+            }
+            _ => bail!(UNEXPECTED),
+        }
+    }
+
+    /// Reads the keys in a part of the log, or every row if the log cannot name them.
+    pub(super) async fn scan_changed(
+        &self,
+        part: Option<(&Basis, Query)>,
+    ) -> anyhow::Result<Reader<'_>> {
+        let Some((basis, query)) = part else { return Ok(self.scan()) };
+        let mut next = Next::Read(query);
         let mut keys = ChangedKeys::default();
         while let Next::Read(query) = next {
             let request = ChangesRequest::Page { query, cut: Some(self.id) };
@@ -238,13 +268,48 @@ impl GroupSnapshot<'_> {
     /// Reads every row.
     pub(super) fn scan(&self) -> Reader<'_> {
         let slots = self.meta.slots.first.0..=self.meta.slots.last.0;
-        let ranges = slots.map(|slot| RowRange::of_slot(Slot(slot))).collect();
+        let ranges = slots.map(|slot| Wanted::all(RowRange::of_slot(Slot(slot)))).collect();
         Reader::new(self, ranges)
+    }
+
+    /// Compares the digests of one step with the group of `other`, starting at `from` and ending
+    /// with the slot `last`. Returns a reader of the keys here that differ, and the next start.
+    pub(super) async fn differing(
+        &self,
+        other: &GroupSnapshot<'_>,
+        (from, last): (RowRange, Slot),
+    ) -> anyhow::Result<(Reader<'_>, Option<RowRange>)> {
+        other.keep().await?;
+        let (cut, group, slots) = (self.id, other.meta.group, SlotRange { first: from.slot, last });
+        let request = SourceRequest::States { cut, slots, from: from.from, all: false };
+        let SourceAnswer::States(step) = ask(self.client, request.encode()).await? else {
+            bail!(UNEXPECTED)
+        };
+        let request = SourceRequest::CompareStates { group, states: step.states.clone() };
+        let SourceAnswer::Different(different) = ask(other.client, request.encode()).await? else {
+            bail!(UNEXPECTED)
+        };
+        let ranges = different.iter().map(|it| Some(step.states.get(it.at)?.stretch.clone()));
+        let mut stretches = ranges.collect::<Option<Vec<_>>>().context(UNEXPECTED)?;
+        let mut wanted = VecDeque::new();
+        while !stretches.is_empty() {
+            let request = SourceRequest::Keys { cut, stretches: stretches.clone() };
+            let keys = match ask(self.client, request.encode()).await? {
+                SourceAnswer::Keys(keys) if (1..=stretches.len()).contains(&keys.len()) => keys,
+                _ => bail!(UNEXPECTED),
+            };
+            stretches.drain(..keys.len());
+            match ask(other.client, SourceRequest::CompareKeys { group, keys }.encode()).await? {
+                SourceAnswer::Wanted(some) => wanted.extend(some),
+                _ => bail!(UNEXPECTED),
+            }
+        }
+        Ok((Reader::new(self, wanted), step.next))
     }
 
     /// Reads only these keys, in this order.
     pub(super) fn keys<'k>(&self, names: impl Iterator<Item = (Slot, &'k Bytes)>) -> Reader<'_> {
-        let ranges = names.map(|(slot, key)| RowRange::of_key(slot, key));
+        let ranges = names.map(|(slot, key)| Wanted::all(RowRange::of_key(slot, key)));
         Reader::new(self, ranges.collect())
     }
 
@@ -259,14 +324,14 @@ impl GroupSnapshot<'_> {
 /// Reads row ranges in order, many with one request.
 pub(super) struct Reader<'a> {
     snapshot: &'a GroupSnapshot<'a>,
-    ranges: VecDeque<RowRange>,
+    ranges: VecDeque<Wanted>,
     /// The keys to read after `ranges`, in a form that takes less memory.
     later: ChangedKeys,
     received: VecDeque<RangeRows>,
 }
 
 impl<'a> Reader<'a> {
-    fn new(snapshot: &'a GroupSnapshot<'a>, ranges: VecDeque<RowRange>) -> Reader<'a> {
+    fn new(snapshot: &'a GroupSnapshot<'a>, ranges: VecDeque<Wanted>) -> Reader<'a> {
         Reader { snapshot, ranges, later: ChangedKeys::default(), received: VecDeque::new() }
     }
 
@@ -274,10 +339,10 @@ impl<'a> Reader<'a> {
         let mut bytes = 0;
         let ranges = self.ranges.iter().take(PARTS_MAX).take_while(|range| {
             let has_room = bytes < REQUEST_KEY_BYTES_MAX;
-            bytes += range.heads().start.len();
+            bytes += range.stretch.heads().start.len();
             has_room
         });
-        let wanted = ranges.cloned().map(Wanted::all).collect();
+        let wanted = ranges.cloned().collect();
         let request = SourceRequest::Rows { cut: self.snapshot.id, wanted }.encode();
         let SourceAnswer::Rows(parts) = ask(self.snapshot.client, request).await? else {
             bail!(UNEXPECTED);
@@ -289,15 +354,16 @@ impl<'a> Reader<'a> {
     /// Some rows of the first unfinished range, or `None` after the last range.
     pub(super) async fn next_rows(&mut self) -> anyhow::Result<Option<Vec<Effect>>> {
         if self.ranges.is_empty() {
-            self.ranges = self.later.take_step().into();
+            self.ranges = self.later.take_step().into_iter().map(Wanted::all).collect();
         }
         if self.received.is_empty() && !self.ranges.is_empty() {
             self.fetch().await?;
         }
-        let Some(range) = self.ranges.pop_front() else { return Ok(None) };
+        let Some(mut range) = self.ranges.pop_front() else { return Ok(None) };
         let part = self.received.pop_front().context("a node returned no rows")?;
-        if part.stretch.to != range.to {
-            self.ranges.push_front(RowRange { from: part.stretch.to, ..range });
+        if part.stretch.to != range.stretch.to {
+            range.stretch.from = part.stretch.to;
+            self.ranges.push_front(range);
         }
         let rows = part.effects.iter().map(|body| Effect::from_wire(&mut Decoder::shared(body)));
         Ok(Some(rows.collect::<Result<_, _>>()?))

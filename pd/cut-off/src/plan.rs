@@ -17,6 +17,12 @@ use flotilla_topology::stamp::Hlc;
 pub(super) enum Reason {
     Changed,
     Expired,
+    /// It has expired, in part or as a whole, but the home still has what should be gone.
+    Outlived {
+        is_changed: bool,
+    },
+    /// It is unknown whether a client removed a value or an expiry, or the value merely expired.
+    Ambiguous,
     Unverifiable,
     Uncertain,
     Partial,
@@ -62,6 +68,8 @@ pub(super) struct SavedKey {
     pub(super) commands_max: usize,
     /// Whether the home may take a new value as one large write.
     pub(super) may_stage: bool,
+    /// Whether what has expired by the saved writes is deleted in the home.
+    pub(super) deletes_expired: bool,
 }
 
 impl SavedKey {
@@ -80,6 +88,7 @@ impl SavedKey {
             digest,
             commands_max: TRANSACTION_COMMANDS_MAX,
             may_stage: false,
+            deletes_expired: false,
         }
     }
 
@@ -113,7 +122,31 @@ impl SavedKey {
         let is_past = |at| (1..=now_ms).contains(&at);
         let is_over = |it: &Record| it.obsolete || is_past(it.item.expires_ms);
         let writes = self.records.rsplit(|it| it.op == Op::Delete).next().unwrap_or_default();
-        self.expires_ms().is_some_and(is_past) || (!writes.is_empty() && writes.iter().all(is_over))
+        self.has_ended(now_ms) || (!writes.is_empty() && writes.iter().all(is_over))
+    }
+
+    /// Whether the whole key has expired. An expiry that had passed at the save is obsolete itself.
+    fn has_ended(&self, now_ms: u64) -> bool {
+        let is_past = |at| (1..=now_ms).contains(&at);
+        let ends = |it: &&Record| matches!(it.op, Op::Delete | Op::Expire | Op::Persist);
+        let set = self.records.iter().rfind(ends).map_or(0, |it| it.item.expires_ms);
+        let is_written = self.effective().any(|it| matches!(it.op, Op::Put | Op::Increment));
+        self.expires_ms().is_some_and(is_past) || (is_past(set) && !is_written)
+    }
+
+    /// Hashes of the values in the home that removals with collected tombstones would remove.
+    pub(super) fn collected_values(&self, home: &KeyRows, now_ms: u64) -> Vec<u64> {
+        if !self.records.iter().any(|it| it.collected && it.op <= Op::Remove) {
+            return Vec::new();
+        }
+        let current = home.contents(now_ms);
+        lost_values(&current, &self.applied_to(current.clone(), now_ms))
+    }
+
+    /// Whether it adds a value of which the home has no row, and so may undo a collected delete.
+    pub(super) fn creates(&self, home: &KeyRows) -> bool {
+        let row = |it: &Record| home.element(it.ty?, &it.name).filter(|row| !row.is_empty());
+        self.effective().any(|it| matches!(it.op, Op::Put | Op::Increment) && row(it).is_none())
     }
 
     /// The contents after the saved writes.
@@ -144,10 +177,12 @@ impl SavedKey {
 
     /// Why the home's key is not the one that the cut-off writer knew, if it is not.
     fn conflict(&self, home: &KeyRows, now_ms: u64) -> Option<Reason> {
+        let changed_at = home.latest().max(home.logged);
         match self.records[0].base {
+            _ if self.records.iter().any(|it| it.ambiguous) => Some(Reason::Ambiguous),
             None if home.exists(now_ms) => Some(Reason::Unverifiable),
             None => (home.latest() > self.records[0].stamp.hlc).then_some(Reason::Changed),
-            Some(Base::Unchanged { version, latest, expires_ms }) if home.latest() <= latest => {
+            Some(Base::Unchanged { version, latest, expires_ms }) if changed_at <= latest => {
                 if (1..=now_ms).contains(&expires_ms) && !home.exists(now_ms) {
                     return (!self.replaces()).then_some(Reason::Expired);
                 }
@@ -202,7 +237,7 @@ impl SavedKey {
 
     fn begin(&self, home: &KeyRows, now_ms: u64) -> Decision {
         if self.has_expired(now_ms) {
-            return Decision::Skip(Reason::Expired);
+            return self.expire(home, now_ms);
         }
         let current = home.contents(now_ms);
         let target = self.applied_to(current.clone(), now_ms);
@@ -221,6 +256,31 @@ impl SavedKey {
             Some(reason) if !is_equal || self.is_additive() => Decision::Skip(reason),
             _ if is_equal => Decision::Present(None),
             _ => self.write((current, home.latest()), target, self.replaces(), 0),
+        }
+    }
+
+    /// Decides on a key whose saved writes have expired, and so leave at most something to delete.
+    fn expire(&self, home: &KeyRows, now_ms: u64) -> Decision {
+        let (current, mut target) = (home.contents(now_ms), Contents::default());
+        if !self.has_ended(now_ms) {
+            target = Contents {
+                expires_ms: current.expires_ms,
+                ..self.applied_to(current.clone(), now_ms)
+            };
+            // An obsolete write has replaced its element before it expired.
+            for record in self.records.iter().filter(|it| it.obsolete && it.ty == current.ty) {
+                target.items.remove(&record.name);
+            }
+        }
+        if target.items.is_empty() {
+            target = Contents::default();
+        }
+        if target.items.len() >= current.items.len() {
+            return Decision::Skip(Reason::Expired);
+        }
+        match self.conflict(home, now_ms) {
+            None if self.deletes_expired => self.write((current, home.latest()), target, false, 0),
+            conflict => Decision::Skip(Reason::Outlived { is_changed: conflict.is_some() }),
         }
     }
 
@@ -248,15 +308,11 @@ impl SavedKey {
         before: u64,
     ) -> Decision {
         let is_new_key = current.ty.is_none();
-        let (mut lost, mut removes) = (Vec::new(), false);
-        for (name, item) in &current.items {
-            let new = target.items.get(name).filter(|_| target.ty == current.ty);
-            let old = payload(current.ty, name, item);
-            removes |= new.is_none();
-            if new.is_none_or(|new| payload(target.ty, name, new) != old) {
-                lost.push(old);
-            }
-        }
+        let lost = lost_values(&current, &target);
+        let removes = current
+            .items
+            .keys()
+            .any(|it| target.ty != current.ty || !target.items.contains_key(it));
         let kind = match target.ty {
             None => Kind::Delete,
             Some(_) if removes => Kind::Remove,
@@ -290,4 +346,14 @@ impl SavedKey {
         };
         Decision::Write(write)
     }
+}
+
+/// Hashes of the values that are removed or overwritten on the way from `current` to `target`.
+fn lost_values(current: &Contents, target: &Contents) -> Vec<u64> {
+    let each = current.items.iter().filter_map(|(name, item)| {
+        let new = target.items.get(name).filter(|_| target.ty == current.ty);
+        let old = payload(current.ty, name, item);
+        new.is_none_or(|new| payload(target.ty, name, new) != old).then_some(old)
+    });
+    each.collect()
 }

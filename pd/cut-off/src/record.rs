@@ -89,6 +89,14 @@ pub(super) struct Record {
     pub(super) obsolete: bool,
     /// It is known that no client got a success for the write.
     pub(super) unacknowledged: bool,
+    /// It is a removal whose tombstone was collected, so its timestamp may be too early.
+    pub(super) collected: bool,
+    /// It is unknown whether a client made this change or an expiry.
+    pub(super) ambiguous: bool,
+    /// The survivor's log could not show whether the key was deleted there before the save.
+    pub(super) unchecked: bool,
+    /// The survivor's last timestamp at the save.
+    pub(super) saved: Option<Hlc>,
 }
 
 impl Record {
@@ -115,7 +123,7 @@ impl Record {
             _ => 0,
         };
         let value = fields.value(op, ty)?;
-        let obsolete = fields.optional("obsolete", "true or false", Value::as_bool)? == Some(true);
+        let obsolete = fields.flag("obsolete")?;
         Ok(Record {
             namespace: fields.required("namespace", "the name of a namespace", namespace)?,
             key: fields
@@ -127,6 +135,10 @@ impl Record {
             obsolete: obsolete || (op == Op::Increment && value.is_empty()),
             unacknowledged: fields.optional("acknowledged", "true or false", Value::as_bool)?
                 == Some(false),
+            collected: fields.flag("collected")?,
+            ambiguous: fields.flag("ambiguous")?,
+            unchecked: fields.flag("unchecked")?,
+            saved: fields.optional("saved", "like 1772442907530.0", |it| hlc(it.as_str()?))?,
             item: Item { value, expires_ms },
             amount: fields.optional("amount", "a number", amount)?,
             base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
@@ -192,6 +204,10 @@ impl Fields {
         read: impl Fn(&Value) -> Option<T>,
     ) -> Result<T, String> {
         self.optional(name, expected, read)?.ok_or_else(|| format!("`{name}` is missing"))
+    }
+
+    fn flag(&self, name: &str) -> Result<bool, String> {
+        Ok(self.optional(name, "true or false", Value::as_bool)? == Some(true))
     }
 
     fn name(&self, ty: Option<Type>) -> Result<Bytes, String> {

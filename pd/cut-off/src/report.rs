@@ -16,6 +16,8 @@ pub(super) struct Report {
     deleted: u64,
     reduced: u64,
     merged: u64,
+    /// Those of `applied` that get a value which the home may have deleted.
+    pub(super) unchecked: u64,
     pub(super) already_applied: u64,
     /// Those of `already_applied` that have changed afterwards.
     pub(super) superseded: u64,
@@ -31,6 +33,17 @@ fn describe(reason: &Reason) -> (&'static str, String) {
     let (name, detail): (_, &str) = match reason {
         Reason::Changed => ("changed", "it was written or deleted since"),
         Reason::Expired => ("expired", "its expiry has passed"),
+        Reason::Outlived { is_changed: false } => (
+            "expired",
+            "its expiry has passed, but the key still exists: --delete-expired deletes what has expired",
+        ),
+        Reason::Outlived { is_changed: true } => (
+            "expired",
+            "its expiry has passed, but the key still exists, and may have changed since",
+        ),
+        Reason::Ambiguous => {
+            ("ambiguous", "one region lacks a value, which was either removed or has expired")
+        }
         Reason::Unverifiable => ("unverifiable", "it exists, and its records have no `base`"),
         Reason::Uncertain => ("uncertain", "an interrupted run may have applied it"),
         Reason::Partial => {
@@ -74,9 +87,13 @@ impl Report {
     }
 
     pub(super) fn skip(&mut self, namespace: &str, saved: &SavedKey, reason: &Reason) {
+        let exists = matches!(reason, Reason::Outlived { .. });
         let ((reason, detail), key) = (describe(reason), &saved.key);
         let mut entry =
             json!({ "namespace": namespace, "key": text(key), "reason": reason, "detail": detail });
+        if exists {
+            entry["exists"] = true.into();
+        }
         let mut line =
             format!("skipped \"{}\" in `{namespace}`: {reason} ({detail})", printable(key));
         let mut counters: Vec<_> = saved.effective().filter(|it| it.op == Op::Increment).collect();
@@ -109,12 +126,13 @@ impl Report {
 
     pub(super) fn finish(&self, complete: bool) {
         let Report { json, dry_run, applied, already_applied, superseded, skipped, .. } = *self;
-        let Report { deleted, reduced, merged, replicated, unacknowledged, .. } = *self;
+        let Report { deleted, reduced, merged, replicated, unacknowledged, unchecked, .. } = *self;
         if json {
             println!(
                 "\n  ],\n  \"applied\": {applied},\n  \"already_applied\": {already_applied},\n  \
                  \"deleted\": {deleted},\n  \"reduced\": {reduced},\n  \"merged\": {merged},\n  \
                  \"replicated\": {replicated},\n  \"unacknowledged\": {unacknowledged},\n  \
+                 \"unchecked\": {unchecked},\n  \
                  \"superseded\": {superseded},\n  \"complete\": {complete},\n  \"dry_run\": \
                  {dry_run}\n}}"
             );
@@ -127,6 +145,12 @@ impl Report {
             println!(
                 "of the {applied}: {written} written, {deleted} DELETED, {reduced} with elements \
                  removed, {merged} merged"
+            );
+        }
+        if unchecked > 0 {
+            println!(
+                "{unchecked} of the {applied} get values that a client may have deleted since: the \
+                 home's log no longer shows that"
             );
         }
         if superseded > 0 {

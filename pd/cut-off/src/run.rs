@@ -17,6 +17,7 @@ use crate::links::Links;
 use crate::nodes::Nodes;
 use crate::plan::SavedKey;
 use crate::report::Report;
+use crate::written::SinceSave;
 use crate::{Acknowledged, Progress};
 use anyhow::{Context, bail};
 use flotilla_client::exit::{self, Exit};
@@ -120,7 +121,7 @@ impl Input {
                 journal.begin(namespace, digest([&history[..]]) as u64);
                 let count = index.keys.min(CONNECTIONS_MAX) as usize;
                 let connections = login.connect(nodes.map, namespace, count)?;
-                let (links, keys) = (Links::default(), index.keys as usize);
+                let (links, keys) = (Links::new(index.has_collected), index.keys as usize);
                 let mut applier = Applier {
                     namespace,
                     settings,
@@ -130,6 +131,7 @@ impl Input {
                     report,
                     options,
                     links,
+                    since_save: SinceSave::new(index.saved),
                 };
                 if !options.independent {
                     run(&mut applier, Pass::Link, index, &Vec::from_iter(0..keys)).await?;

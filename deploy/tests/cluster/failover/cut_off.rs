@@ -12,7 +12,7 @@ pub fn apply(demo: &Demo, file: &Path, flags: &[&str], code: i32) -> Json {
 }
 
 /// The key, the reason and the lost amount of each skipped key.
-fn skipped(result: &Json) -> String {
+pub fn skipped(result: &Json) -> String {
     let all = result["skipped"].as_array().unwrap().iter();
     let mut all: Vec<_> =
         all.map(|it| format!("{} {} {}", it["key"], it["reason"], it["amount"])).collect();

@@ -2,8 +2,8 @@
 
 use crate::file::RecordFile;
 use crate::journal::{Entry, Journal, State};
+use crate::new_file::NewFile;
 use crate::record::{Record, samples, text};
-use crate::save::NewFile;
 use flotilla_base::time::format_time;
 use rand::prelude::{Rng, SeedableRng, StdRng};
 use serde_json::{Value, json};

@@ -1,12 +1,14 @@
 //! Saves and applies the key `k` with two in-memory groups.
 
 use super::uploads::FaultyHome;
+use crate::collected::Past;
 use crate::compare::Comparison;
 use crate::edits::TRANSACTION_COMMANDS_MAX;
 use crate::journal::{Entry, State};
 use crate::key::KeyRows;
 use crate::plan::{Decision, Reason, SavedKey};
 use crate::record::{Record, amount_json};
+use crate::written::Logged;
 use flotilla_group::testing::{Solo, command};
 use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
@@ -18,7 +20,7 @@ use std::collections::BTreeMap;
 
 const CUT_MS: u64 = 2000;
 pub(super) const SAVE_MS: u64 = 3000;
-const CHANGED: Decision = Decision::Skip(Reason::Changed);
+pub(super) const CHANGED: Decision = Decision::Skip(Reason::Changed);
 
 pub(super) fn run(solo: &mut Solo, lines: &str) {
     lines.split_terminator("; ").for_each(|line| drop(solo.line(line)));
@@ -53,20 +55,32 @@ pub(super) fn parsed(records: &[Value]) -> SavedKey {
 pub(super) struct Regions {
     pub(super) old: Solo,
     pub(super) home: Solo,
-    is_wiped: bool,
+    pub(super) is_wiped: bool,
+    pub(super) ours: Past,
+    pub(super) theirs: Past,
 }
 
 impl Regions {
+    fn of(old: Solo, home: Solo) -> Regions {
+        let past = Past { logged: Logged::Unread, horizon_ms: 0 };
+        Regions { old, home, is_wiped: false, ours: past, theirs: past }
+    }
+
+    /// The old home collects its garbage, and its log no longer reaches back.
+    pub(super) fn collect(&mut self) {
+        self.ours = Past { logged: Logged::Unknown, horizon_ms: self.old.collect_alone() };
+    }
+
     pub(super) fn new(shared: &str, cut_off: &str) -> Regions {
         let [mut old, mut home] = [true; 2].map(Solo::new);
         run(&mut old, shared);
         run(&mut home, shared);
         (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
         run(&mut old, cut_off);
-        Regions { old, home, is_wiped: false }
+        Regions::of(old, home)
     }
 
-    fn records(&self) -> Vec<Value> {
+    pub(super) fn records(&self) -> Vec<Value> {
         self.records_of(b"k")
     }
 
@@ -76,21 +90,24 @@ impl Regions {
             survivor: &rows_of(&self.home, key),
             arrived: &|stamp| stamp.hlc.ms() < CUT_MS,
             seen: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
+            had: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
+            ours: self.ours,
+            theirs: self.theirs,
             now_ms: SAVE_MS,
         };
         comparison.records("jobs", key).collect()
     }
 
-    fn save(&self) -> SavedKey {
+    pub(super) fn save(&self) -> SavedKey {
         parsed(&self.records())
     }
 
-    fn decide(&self, saved: &SavedKey, last: Option<Entry>) -> Decision {
+    pub(super) fn decide(&self, saved: &SavedKey, last: Option<Entry>) -> Decision {
         saved.decide(&rows(&self.home), last, false, self.home.wall_ms)
     }
 
     /// Runs the next transaction, if there is one, and loses its reply.
-    fn step(&mut self, saved: &SavedKey, last: Option<Entry>) -> Option<Entry> {
+    pub(super) fn step(&mut self, saved: &SavedKey, last: Option<Entry>) -> Option<Entry> {
         let Decision::Write(write) = self.decide(saved, last) else { return None };
         let lines = write.commands.iter().map(|it| String::from_utf8(it.join(&b' ')).unwrap());
         let replies = self.home.exec(lines.map(|line| command(&line)).collect());
@@ -98,7 +115,7 @@ impl Regions {
         Some(write.entry)
     }
 
-    fn are_equal(&self) -> bool {
+    pub(super) fn are_equal(&self) -> bool {
         rows(&self.old).contents(SAVE_MS).digest() == rows(&self.home).contents(SAVE_MS).digest()
     }
 }
@@ -179,7 +196,7 @@ fn a_write_that_has_survived_a_removal_is_applied_with_its_expiry() {
         let [mut home, mut old] = Solo::merged(shared, removal, write);
         (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
         old.line(write);
-        let mut regions = Regions { old, home, is_wiped: false };
+        let mut regions = Regions::of(old, home);
         let records = regions.records();
         assert_eq!(Vec::from_iter(records.iter().map(|it| &it["op"])), [op], "{write}");
         assert!(op == "put" || records[0]["amount"] == 2, "{records:?}");
@@ -198,7 +215,7 @@ fn an_increment_that_creates_its_field_again_is_applied_with_the_kept_expiry() {
     (old.wall_ms, home.wall_ms) = (CUT_MS, SAVE_MS);
     old.line("HINCRBY k f 2");
     old.pull(&home);
-    let mut regions = Regions { old, home, is_wiped: false };
+    let mut regions = Regions::of(old, home);
     assert!(regions.step(&regions.save(), None).is_some());
     assert_eq!(regions.home.line("HGET k f"), "$1 2");
     assert_eq!(regions.home.line("HPEXPIRETIME k FIELDS 1 f"), "*1 :9000");
@@ -227,7 +244,7 @@ fn random_writes_are_applied_exactly_once() {
         "RPUSH k # # #|LPUSH k # #|LPOP k|RPOP k|LSET k # #|LREM k 1 #|LINSERT k AFTER # #",
         "XADD k * # #|XTRIM k MAXLEN #",
     ];
-    for seed in 0..3000 {
+    for seed in 0..4000 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut family = families.choose(&mut rng).unwrap();
         let [shared, cut_off] = [(); 2].map(|()| {
@@ -246,7 +263,15 @@ fn random_writes_are_applied_exactly_once() {
             }
             lines
         });
-        let (mut regions, case) = (Regions::new(&shared, &cut_off), format!("{shared}| {cut_off}"));
+        let (mut regions, mut case) = (Regions::new(&shared, ""), format!("{shared}| "));
+        for line in cut_off.split_terminator("; ") {
+            regions.old.line(line);
+            case += &format!("{line}; ");
+            if seed % 2 == 1 && rng.random_bool(0.5) {
+                regions.collect();
+                case += "(collected) ";
+            }
+        }
         if !regions.records().is_empty() {
             let saved = regions.save();
             let last = regions.step(&saved, None);

@@ -1,3 +1,5 @@
+mod collected;
+mod coverage;
 mod files;
 mod keys;
 mod runs;

@@ -28,8 +28,9 @@ fn linked(shared: &str, cut_off: &str, later: &str, has_base: bool) -> (Links, V
             record["base"] = serde_json::Value::Null;
         }
         let saved = parsed(&records);
-        let decision = saved.decide(&rows_of(&regions.home, key), None, false, SAVE_MS);
-        links.add((number, None), &saved, &decision, SAVE_MS).unwrap();
+        let home = rows_of(&regions.home, key);
+        let decision = saved.decide(&home, None, false, SAVE_MS);
+        links.add((number, None), (&saved, &home), &decision, SAVE_MS).unwrap();
     }
     let rounds = links.rounds(3);
     (links, rounds)

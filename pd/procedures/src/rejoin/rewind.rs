@@ -149,6 +149,7 @@ pub async fn prepare(
     if saved.records > 0 {
         report.say(saved.acknowledged.advice(&saved.file));
     }
+    saved.warnings.iter().for_each(|warning| report.say(format!("warning: {warning}")));
     report.saved.push(saved);
     if clusters.status(cluster).await?.map.incarnation != own.map.incarnation {
         bail!("refused: another command has begun the rejoin of `{name}` meanwhile");
@@ -187,12 +188,24 @@ async fn save(
     report: &Report,
 ) -> anyhow::Result<Saved> {
     let Rejoin { clusters, cluster, out_bytes_max, .. } = *rejoin;
-    let mut diverged = Vec::new();
+    let (own, regions, mut diverged) = (&all.statuses[&cluster], all.regions(), Vec::new());
     for Stale { namespace, home, survivor, .. } in due {
         let failed_over = all.home(namespace).and_then(|it| it.failed_over_from) == Some(cluster);
         let lossless = lossless_takeover(all, (cluster, *survivor), namespace);
-        let survivor = clusters.nodes(all, *survivor)?;
-        diverged.push(Diverged { namespace, home: *home, survivor, failed_over, lossless });
+        let thirds = all.statuses.keys().filter(|id| ![cluster, *survivor].contains(id));
+        let thirds = thirds.filter(|id| regions.defect(**id, namespace).is_none());
+        let thirds = thirds.map(|id| clusters.nodes(all, *id)).collect::<Result<_, _>>()?;
+        let is_half_rewound = own.home(namespace).is_some_and(|it| it.state == HomeState::Loading);
+        let (home, survivor) = (*home, clusters.nodes(all, *survivor)?);
+        diverged.push(Diverged {
+            namespace,
+            home,
+            survivor,
+            thirds,
+            failed_over,
+            is_half_rewound,
+            lossless,
+        });
     }
     let file = (path, out_bytes_max.map_or(Ok(u64::MAX), |room| room(path))?);
     let progress = report.progress("saving", "records");

@@ -1,0 +1,145 @@
+//! Cut-off writes, and later changes of their keys, whose tombstones were collected.
+
+use super::cut_off::{apply, skipped};
+use crate::harness::{Demo, Redis, ensure, eventually, flotilla, light, output_text, run};
+use std::path::PathBuf;
+
+const DATA: &str = "SET session s; SADD admins ann bob; RPUSH {jobs}todo one two; \
+    SET account 5 EX 9000; HSETEX cart EX 9000 FIELDS 2 a 1 b 2; SET kept v";
+const REMOVALS: &str = "DEL session; SREM admins bob; LMOVE {jobs}todo {jobs}done LEFT RIGHT; \
+    PERSIST account; HPERSIST cart FIELDS 1 a; HDEL cart b";
+const READS: &str = "EXISTS session; SMEMBERS admins; LRANGE {jobs}todo 0 -1; \
+    LRANGE {jobs}done 0 -1; TTL account; HTTL cart FIELDS 2 a b; GET kept";
+
+/// Waits until a cluster has no deleted or expired row left.
+fn await_collection(demo: &Demo, cluster: &str) {
+    let (mut state, file) = (demo.read_state(), demo.file("one-cluster.json"));
+    state["clusters"] = vec![demo.cluster(cluster)].into();
+    std::fs::write(&file, state.to_string()).unwrap();
+    eventually(&format!("{cluster} collects its tombstones"), || {
+        let census = flotilla(&["census", "--state", file.to_str().unwrap()]);
+        ensure(census.status.success(), output_text(&census))
+    });
+}
+
+/// Makes the removals, and returns what clients read afterwards.
+fn remove(demo: &Demo, west: &mut Redis) -> String {
+    assert_eq!(run(west, REMOVALS), "1; 1; one; 1; 1; 1");
+    await_collection(demo, "west");
+    run(west, READS)
+}
+
+/// Recovers, and returns the file that the command or west's PD has saved.
+fn recover(demo: &Demo) -> PathBuf {
+    let out = demo.file("saved.jsonl");
+    demo.does(&["recover", "--yes", "--timeout", "240s", "--out", out.to_str().unwrap()]);
+    if out.exists() { out } else { demo.file("demo/data/west-pd/cut-off/cut-off-west.jsonl") }
+}
+
+fn ends_with(demo: Demo, reads: &str, expected: &str) {
+    for region in ["east", "west"] {
+        assert_eq!(run(&mut demo.redis(region, 0), reads), expected, "{region}");
+    }
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+fn the_removals_of_a_home_that_was_alone_are_saved_and_applied() {
+    let _machine = light();
+    let demo = Demo::start(&["--witness", "--rtt", "10ms", "--nodes", "1", "--partitions", "2"]);
+    demo.moves_home(&["namespace", "home", "default", "east", "--auto", "--wait-regions", "1"]);
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["SET", "kept", "v"], "OK");
+    run(&mut east, DATA);
+    demo.wait_healthy();
+    demo.ctl(&["kill", "east"]);
+    let mut west = eventually("west takes over", || {
+        let mut west = demo.redis("west", 0);
+        west.try_call(&["SET", "kept", "v"]).map(|_| west)
+    });
+    let told = remove(&demo, &mut west);
+    demo.ctl(&["kill", "west"]);
+    demo.ctl(&["restart", "east"]);
+    demo.status_says("flotilla failover --to east");
+    demo.moves_home(&["failover", "--to", "east"]);
+    demo.ctl(&["restart", "west"]);
+    demo.status_says("`west` was cut off");
+    let result = apply(&demo, &recover(&demo), &[], 0);
+    assert_eq!(
+        [&result["applied"], &result["deleted"], &result["unchecked"]],
+        [6, 1, 0],
+        "{result}"
+    );
+    ends_with(demo, READS, &told);
+}
+
+/// West is the home of `default`, and both regions have the data.
+fn home_in_west() -> (Demo, Redis) {
+    let demo = Demo::start(&["--rtt", "10ms", "--nodes", "1", "--partitions", "2"]);
+    demo.moves_home(&["namespace", "home", "default", "west"]);
+    let mut west = demo.redis("west", 0);
+    west.becomes(&["SET", "kept", "v"], "OK");
+    run(&mut west, DATA);
+    west.becomes(&["WAITDC", "1", "1000"], "1");
+    demo.wait_healthy();
+    (demo, west)
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_removals_that_a_restored_survivor_has_lost_are_found_by_digests() {
+    let _machine = light();
+    let (demo, _) = home_in_west();
+    demo.moves_home(&["switchover", "--to", "east"]);
+    demo.copy_west();
+    demo.restart_west();
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["DEL", "absent"], "0");
+    assert_eq!(run(&mut east, REMOVALS), "1; 1; one; 1; 1; 1");
+    demo.tombstones_are_collected();
+    let told = run(&mut east, READS);
+    demo.ctl(&["kill", "east"]);
+    demo.restore_west();
+    demo.restart_west();
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    demo.ctl(&["restart", "east"]);
+    demo.status_says("failback --to east");
+    assert_eq!(apply(&demo, &recover(&demo), &[], 0)["applied"], 6);
+    ends_with(demo, READS, &told);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn collected_deletes_in_the_new_home_stand_and_a_passed_expiry_is_reported() {
+    let _machine = light();
+    let (demo, mut west) = home_in_west();
+    demo.ctl(&["cut", "west", "east"]);
+    let replies = run(&mut west, "SET session newer; SET lock mine; PEXPIRE kept 1; SET new v");
+    assert_eq!(replies, "OK; OK; 1; OK");
+    demo.ctl(&["kill", "west"]);
+    demo.ctl(&["heal"]);
+    demo.moves_home(&["failover", "--to", "east", "--force"]);
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["DEL", "session"], "1");
+    await_collection(&demo, "east");
+    demo.ctl(&["restart", "west"]);
+    demo.status_says("failback --to west");
+    let file = recover(&demo);
+    east.reconnect();
+    assert_eq!(run(&mut east, "SET lock other; DEL lock"), "OK; 1");
+    demo.tombstones_are_collected();
+
+    let result = apply(&demo, &file, &["--independent"], 8);
+    assert_eq!(skipped(&result), "kept expired, lock changed, session changed");
+    let mut all = result["skipped"].as_array().unwrap().iter();
+    let kept = all.find(|it| it["key"] == "kept").unwrap();
+    assert!(
+        kept["exists"] == true && kept["detail"].to_string().contains("still exists"),
+        "{kept}"
+    );
+    assert_eq!(run(&mut east, "TTL kept"), "-1");
+    let result = apply(&demo, &file, &["--independent", "--delete-expired"], 8);
+    assert_eq!(skipped(&result), "lock changed, session changed");
+    ends_with(demo, "EXISTS kept lock session; GET new", "0; v");
+}
