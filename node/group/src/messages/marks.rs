@@ -45,7 +45,8 @@ pub struct ArrivalRequest {
     pub origin: Origin,
     /// The mark.
     pub mark: WriteMark,
-    /// Compare timestamps only. That measures lag, but does not notice a lost history.
+    /// Compare timestamps only. That measures lag, but notices neither a peer's lost history nor
+    /// rows that a repair has dropped. A group always checks its own history.
     pub any_history: bool,
     /// Hold a pending answer back for up to [`POLL_MAX`].
     pub wait: bool,

@@ -94,20 +94,13 @@ impl Group {
         }
         let mut scan_at = Some(if request.wait { began + SCAN_AFTER } else { began });
         loop {
-            let own = applied.borrow_and_update().own.hlc;
+            let clocks = {
+                let applied = applied.borrow_and_update();
+                (applied.own.hlc, applied.clock)
+            };
             let scans = scan_at.take_if(|at| *at <= Instant::now()).is_some();
-            // Before the cursor is read, so that nothing can arrive in between.
-            let is_cut_off =
-                scans && !is_own && self.with_view(|view| receipts::is_cut_off(view, request))?;
-            let mut arrival = self.with_view(|view| match scans {
-                true => receipts::arrival(view, &self.context, own, request),
-                false => receipts::quick_arrival(view, &self.context, own, request),
-            })?;
-            if arrival == Arrival::Arrived && !is_own && self.may_have_dropped(request)? {
-                arrival = Arrival::Pending;
-            }
-            match arrival {
-                Arrival::Pending if is_cut_off => return Ok(Arrival::Lost),
+            let context = &self.context;
+            match self.with_view(|view| receipts::answer(view, context, clocks, request, scans))? {
                 Arrival::Pending if request.wait => {}
                 Arrival::Arrived if !is_own => {
                     let is_included = self.barriers_include_rows().await;
@@ -128,16 +121,6 @@ impl Group {
                 _ => return Ok(Arrival::Pending),
             }
         }
-    }
-
-    /// Whether the rows of a token's writes may have been lost since they arrived. Requests that
-    /// accept any history only ask how far a link has come.
-    fn may_have_dropped(&self, request: &ArrivalRequest) -> io::Result<bool> {
-        if request.any_history {
-            return Ok(false);
-        }
-        let holes = self.incomplete()?.unwrap_or_default().holes;
-        Ok(holes.iter().any(|hole| hole.intersects(&request.mark.slots)))
     }
 
     /// Waits until read barriers include the entries of all rows read so far, which are visible a

@@ -14,7 +14,8 @@ pub mod incomplete;
 #[cfg(test)]
 mod large_string_tests;
 pub mod live_set;
-pub(crate) mod receipts;
+#[doc(hidden)]
+pub mod receipts;
 pub(crate) mod reconcile;
 pub mod rollback_detection;
 pub mod succession;

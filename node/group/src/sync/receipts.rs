@@ -25,7 +25,7 @@ use crate::messages::token::WriteMark;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::rollback_detection::GAPS_MAX;
 use crate::sync::rollback_detection::record::Record;
-use crate::sync::{home, incarnation, live_set, succession};
+use crate::sync::{home, incarnation, incomplete, live_set, succession};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::view::View;
@@ -238,8 +238,42 @@ pub(crate) fn safe_times(
     Ok(times)
 }
 
-/// Whether the group has the writes of a mark. `own` is the timestamp of its own last write, read
-/// before the rows.
+/// Whether the group has the writes of a mark. `own` is the timestamp of its own last write, and
+/// `clock` the group's clock, both read before the rows. Unless it `scans`, it does not look for
+/// fences and successors, and is pending where only those can tell.
+pub fn answer(
+    view: &View<'_>,
+    context: &GroupContext,
+    (own, clock): (Hlc, Hlc),
+    request: &ArrivalRequest,
+    scans: bool,
+) -> io::Result<Arrival> {
+    let is_own = request.origin.cluster == context.origin.cluster;
+    // Before the cursor is read, so that nothing can arrive in between.
+    let is_cut_off = scans && !is_own && is_cut_off(view, request)?;
+    let received = match scans {
+        true => arrival(view, context, own, request)?,
+        false => quick_arrival(view, context, own, request)?,
+    };
+    Ok(match received {
+        // A refill brings the rows back, even if their writer is fenced.
+        Arrival::Arrived if may_have_dropped(view, clock, request)? => Arrival::Pending,
+        Arrival::Pending if is_cut_off => Arrival::Lost,
+        received => received,
+    })
+}
+
+/// Whether the rows of a token's writes may have been lost since they arrived. Requests that accept
+/// any history only ask how far a log has come.
+fn may_have_dropped(view: &View<'_>, clock: Hlc, request: &ArrivalRequest) -> io::Result<bool> {
+    if request.any_history {
+        return Ok(false);
+    }
+    let holes = incomplete::of_replica(view, clock)?.unwrap_or_default().holes;
+    Ok(holes.iter().any(|hole| hole.intersects(&request.mark.slots)))
+}
+
+/// Whether the group has received or made the writes of a mark.
 pub(crate) fn arrival(
     view: &View<'_>,
     context: &GroupContext,
@@ -256,7 +290,7 @@ pub(crate) fn arrival(
 
 /// As [`arrival`], but pending where only the successors of a peer's group can tell. Finding those
 /// scans the cursor rows, which flushes the write-behind buffer.
-pub(crate) fn quick_arrival(
+fn quick_arrival(
     view: &View<'_>,
     context: &GroupContext,
     own: Hlc,

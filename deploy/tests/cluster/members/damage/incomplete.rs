@@ -158,17 +158,21 @@ fn the_crisis_names_a_damaged_node_and_its_repair() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_repaired_home_accepts_no_write_until_its_standby_has_refilled_it() {
+fn a_repaired_home_accepts_no_write_or_token_until_its_standby_has_refilled_it() {
     let _machine = light();
     let demo = filled(Some(&[]));
+    let token = demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]);
+    let after = ["FLOTILLA", "AFTER", &token, "200"];
     demo.ctl(&["cut", "east", "west"]);
     let _east = drop_rows(&demo, "east");
     demo.status_says("the home `east` has an incomplete copy");
+    refuses(&mut demo.redis("east", 0), &after, "TIMEOUT");
     let refusal = demo.redis("east", 0).try_call(&["SET", "early", "1"]).unwrap_err();
     assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
     demo.ctl(&["heal"]);
-    demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
+    demo.redis("east", 0).becomes(&after, "OK");
     assert_eq!(missing(&mut demo.redis("east", 0), 0..KEYS), [0; 0]);
+    demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
     becomes_healthy(&demo);
     demo.stop();
 }
@@ -178,15 +182,20 @@ fn a_repaired_home_accepts_no_write_until_its_standby_has_refilled_it() {
 fn a_rejoin_without_a_home_does_not_take_lost_keys_for_deleted_ones() {
     let _machine = light();
     let demo = filled(None);
+    let token = demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]);
+    let after = ["FLOTILLA", "AFTER", &token, "200"];
+    demo.redis("west", 0).becomes(&after, "OK");
     demo.ctl(&["cut", "east", "west"]);
     demo.does(&["link", "fence", "east", "--cluster", "west"]);
     let _west = drop_rows(&demo, "west");
     demo.status_says("here is incomplete");
+    refuses(&mut demo.redis("west", 0), &after, "TIMEOUT");
     demo.ctl(&["heal"]);
     demo.status_says("Run `flotilla link rejoin east`");
     demo.does(&["link", "rejoin", "east"]);
     has_all_keys(&demo, "east", 0);
     has_all_keys(&demo, "west", 0);
+    demo.redis("west", 0).becomes(&after, "OK");
     becomes_healthy(&demo);
     demo.stop();
 }

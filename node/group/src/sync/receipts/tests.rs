@@ -1,6 +1,7 @@
 use super::*;
 use crate::leader::Work;
 use crate::messages::sync::RemoteBatch;
+use crate::sync::incomplete::LossNote;
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::Gap;
 use crate::testing::{GROUP, HOME, Solo};
@@ -64,7 +65,19 @@ fn request(origin: Origin, history_ms: u64, ms: u64) -> ArrivalRequest {
 
 fn ask(solo: &Solo, request: ArrivalRequest) -> Arrival {
     let own = Hlc::from_ms(90_000);
-    arrival(&View::new(&solo.rows, &mut Overlay::new()), &CONTEXT, own, &request).unwrap()
+    let mut overlay = Overlay::new();
+    answer(&View::new(&solo.rows, &mut overlay), &CONTEXT, (own, own), &request, true).unwrap()
+}
+
+fn fence_west(solo: &mut Solo) {
+    let set = LiveSet { version: 1, fenced: [WEST.cluster].into(), ..LiveSet::default() };
+    solo.submit(Work::Live { set, answer: oneshot::channel().0 });
+    solo.land();
+}
+
+fn drop_first_half(solo: &mut Solo) {
+    let note = LossNote { holes: vec![SlotRange::partition(0, 2)], ..LossNote::default() };
+    solo.rows.insert(LossNote::ROW, note.encode());
 }
 
 #[test]
@@ -142,15 +155,31 @@ fn a_watermark_from_a_third_cluster_confirms_no_mark() {
 fn a_fence_cuts_off_what_has_not_arrived() {
     let mut solo = group();
     receive(&mut solo, batch(10, 50));
-    let cut_off = |solo: &Solo| {
-        is_cut_off(&View::new(&solo.rows, &mut Overlay::new()), &request(WEST, 10, 60)).unwrap()
-    };
-    assert!(!cut_off(&solo));
-    let set = LiveSet { version: 1, fenced: [WEST.cluster].into(), ..LiveSet::default() };
-    solo.submit(Work::Live { set, answer: oneshot::channel().0 });
-    solo.land();
-    assert!(cut_off(&solo));
+    assert_eq!(ask(&solo, request(WEST, 10, 60)), Arrival::Pending);
+    fence_west(&mut solo);
+    assert_eq!(ask(&solo, request(WEST, 10, 60)), Arrival::Lost);
     assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Arrived);
+}
+
+#[test]
+fn a_fenced_clusters_mark_waits_for_the_refill_if_it_had_arrived() {
+    let mut solo = group();
+    receive(&mut solo, batch(10, 50));
+    fence_west(&mut solo);
+    drop_first_half(&mut solo);
+    assert_eq!(ask(&solo, request(WEST, 10, 50)), Arrival::Pending);
+    assert_eq!(ask(&solo, request(WEST, 10, 60)), Arrival::Lost);
+}
+
+#[test]
+fn a_groups_own_mark_waits_for_the_refill() {
+    let (mut solo, token) = (group(), request(HOME, 0, 50));
+    assert_eq!(ask(&solo, token), Arrival::Arrived);
+    drop_first_half(&mut solo);
+    assert_eq!(ask(&solo, token), Arrival::Pending);
+    assert_eq!(ask(&solo, ArrivalRequest { any_history: true, ..token }), Arrival::Arrived);
+    let mark = WriteMark { slots: SlotRange::partition(1, 2), ..token.mark };
+    assert_eq!(ask(&solo, ArrivalRequest { mark, ..token }), Arrival::Arrived);
 }
 
 #[test]
@@ -166,6 +195,8 @@ fn a_group_recognises_its_own_marks_and_those_that_it_has_lost() {
     assert_eq!((ask(70, 90_001), ask(80, 20)), (Arrival::Pending, Arrival::Pending));
     let former = Origin { incarnation: Incarnation(7), ..HOME };
     assert_eq!(self::ask(&solo, request(former, 70, 80)), Arrival::Lost);
+    let of_waitdc = ArrivalRequest { any_history: true, ..request(HOME, 10, 60) };
+    assert_eq!(self::ask(&solo, of_waitdc), Arrival::Lost);
 }
 
 #[test]

@@ -163,8 +163,8 @@ impl Delivery {
         let mut peers = self.peers.clone().unwrap_or_default();
         if !answered.is_subset(&peers) {
             // Peers acknowledge a watermark, which also advances past writes that this group has
-            // lost.
-            let kept = ArrivalRequest { group, origin, mark, any_history: false, wait: true };
+            // lost. Rows that a repair has dropped here do not matter to the peers' copies.
+            let kept = ArrivalRequest { group, origin, mark, any_history: true, wait: true };
             self.routes.await_arrival(kept).await.ok().filter(|kept| *kept)?;
             peers.extend(answered);
         }
