@@ -1,6 +1,7 @@
 //! `flotilla switchover`, `failover`, `failback`, `namespace home` and `link rejoin`: their flags
 //! and their output. The procedures are in `pd/procedures`.
 
+use crate::admin::recover::fence;
 use crate::admin::{definitions, pds};
 use crate::exit::Exit;
 use crate::progress::Progress;
@@ -295,6 +296,7 @@ pub fn failback(args: FailbackArgs) -> anyhow::Result<ExitCode> {
             out: args.out.as_deref(),
             switch_back: (!args.keep_homes).then(|| args.checks.into()),
         };
+        fence::warn(clusters, failback.to, report).await;
         failback.run(clusters, deadline, report).await
     })
 }
@@ -305,6 +307,7 @@ pub fn rejoin(args: RejoinArgs) -> anyhow::Result<ExitCode> {
     Common { dry_run, json: false, timeout, state }.run(async |clusters, deadline, report| {
         let (cluster, out) = (clusters.find(&cluster)?, out.as_deref());
         let rejoin = Rejoin { clusters, cluster, out, out_bytes_max: None, force, deadline };
+        fence::warn(clusters, Some(cluster), report).await;
         rejoin.run_unless_cut_off(report).await
     })
 }

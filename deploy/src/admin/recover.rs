@@ -2,7 +2,7 @@
 //!
 //! It keeps no state, so it can be interrupted and run again. `plan` makes the decisions.
 
-mod fence;
+pub(super) mod fence;
 mod plan;
 mod step;
 #[cfg(test)]
@@ -17,7 +17,6 @@ use clap::Args;
 use flotilla_procedures::clusters::{Clusters, timed_out};
 use flotilla_procedures::report::{Acknowledged, Report};
 use flotilla_topology::api::Status;
-use flotilla_topology::database::join_names;
 use flotilla_topology::regions::{Action, Regions};
 use flotilla_topology::units::parse_duration;
 use plan::{Advice, Course, Obstacle};
@@ -130,14 +129,7 @@ async fn advise(clusters: &Clusters, statuses: &[Status], silent: &[String]) -> 
     };
     match fence::at_risk(clusters, statuses, &name).await {
         Ok(names) if names.is_empty() => (advice, why),
-        Ok(names) => {
-            let why = format!(
-                "without a home, some writes to `{}` may not survive the rejoin of a fenced \
-                 cluster (see \"After a fence\" in the manual). {why}",
-                join_names(names)
-            );
-            (Advice::Stop(Obstacle::Choice), why)
-        }
+        Ok(names) => (Advice::Stop(Obstacle::Choice), format!("{}. {why}", fence::risk(names))),
         Err(error) => (Advice::Stop(Obstacle::Down), format!("{error:#}")),
     }
 }

@@ -7,12 +7,41 @@ use crate::admin::backup::access::{connect, exit};
 use anyhow::Context;
 use flotilla_backup::restore;
 use flotilla_procedures::clusters::Clusters;
+use flotilla_procedures::report::Report;
 use flotilla_topology::api::{Standing, Status};
+use flotilla_topology::database::join_names;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
 use std::time::Duration;
 
 /// How long the groups of one namespace may take to say whether they have keys.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// What a rejoin can lose in the namespaces that [`at_risk`] has found.
+pub fn risk(names: Vec<&str>) -> String {
+    format!(
+        "without a home, some writes to `{}` may not survive the rejoin of a fenced cluster (see \
+         \"After a fence\" in the manual)",
+        join_names(names)
+    )
+}
+
+/// Warns of that risk before an operator rejoins the cluster `returning`, or else any fenced one.
+pub async fn warn(clusters: &Clusters, returning: Option<ClusterId>, report: &mut Report) {
+    let statuses = Vec::from_iter(clusters.ask_all().await.statuses.into_values());
+    for own in &statuses {
+        let id = own.map.cluster;
+        if returning.is_none_or(|it| it == id) && statuses.iter().any(|it| it.has_fenced(id)) {
+            match at_risk(clusters, &statuses, &own.map.name).await {
+                Ok(names) if names.is_empty() => {}
+                Ok(names) => report.say(format!("warning: {}", risk(names))),
+                Err(error) => report.say(format!(
+                    "warning: it is unknown whether the rejoin can lose writes: {error:#}"
+                )),
+            }
+        }
+    }
+}
 
 /// The namespaces in which the rejoin of `returning` can lose a write.
 pub async fn at_risk<'a>(
