@@ -173,7 +173,9 @@ impl Element {
 
     /// The format level that a cluster needs in order to store it.
     pub fn level(&self) -> FormatLevel {
-        if self.has_level_5_parts() {
+        if self.has_level_6_parts() {
+            FormatLevel::SIX
+        } else if self.has_level_5_parts() {
             FormatLevel::FIVE
         } else if self.has_level_4_parts() {
             FormatLevel::FOUR

@@ -223,11 +223,14 @@ fn a_kept_expiry_that_never_applied_stays_while_it_could_hide_a_total() {
 
 #[test]
 fn a_kept_expiry_that_one_cluster_has_collected_decides_nothing_in_the_other() {
-    let mut pair = sharing("HSETEX k PXAT 300 FIELDS 1 f 1; HINCRBY k f 1");
-    maintain(pair[0].at(400));
-    concurrently(&mut pair, 500, "HINCRBY k f 1", "HGET k f");
-    concurrently(&mut pair, 600, "HINCRBY k f 5; HPEXPIREAT k 900 FIELDS 1 f", "HDEL k f");
-    show(&mut pair, 700, &[("HGET k f", r#""5""#), (FIELD_TIME, "[-1]")]);
+    for (level, time) in [(FormatLevel::FIVE, "[-1]"), (FormatLevel::SIX, "[900]")] {
+        let mut pair = sharing("HSETEX k PXAT 300 FIELDS 1 f 1; HINCRBY k f 1");
+        pair.iter_mut().for_each(|world| world.policy.shipped_level = level);
+        maintain(pair[0].at(400));
+        concurrently(&mut pair, 500, "HINCRBY k f 1", "HGET k f");
+        concurrently(&mut pair, 600, "HINCRBY k f 5; HPEXPIREAT k 900 FIELDS 1 f", "HDEL k f");
+        show(&mut pair, 700, &[("HGET k f", r#""5""#), (FIELD_TIME, time)]);
+    }
 }
 
 #[test]
@@ -294,4 +297,26 @@ fn a_number_that_is_set_again_and_again_leaves_no_garbage() {
     assert!(world.rows.keys().all(|row| row[0] != keys::GARBAGE));
     let (_, row) = world.rows.iter().find(|(row, _)| row[0] == keys::HEAD).unwrap();
     assert_eq!(decode_head(row).unwrap().garbage(), None);
+}
+
+#[test]
+fn an_increment_that_survives_a_removal_keeps_the_expiry_that_followed_it() {
+    for shared in ["HSET k f 5", "HSETEX k PXAT 500 FIELDS 1 f 5"] {
+        let mut pair = sharing(shared);
+        concurrently(&mut pair, 200, "HINCRBY k f 1; HPEXPIREAT k 900 FIELDS 1 f", "HDEL k f");
+        show(&mut pair, 600, &[("HGET k f", r#""1""#), (FIELD_TIME, "[900]")]);
+        show(&mut pair, 900, &[("EXISTS k", "0")]);
+        leave_no_row(pair, 1000);
+    }
+}
+
+#[test]
+fn an_expiry_of_a_counter_is_kept_only_from_level_6() {
+    for level in [FormatLevel::FIVE, FormatLevel::SIX] {
+        let mut world = World::new(1, true);
+        world.policy.shipped_level = level;
+        let effects = ship(world.at(100), "HINCRBY k f 1; HPEXPIREAT k 900 FIELDS 1 f");
+        let needed = effects.iter().map(Effect::level).max();
+        assert_eq!(needed == Some(FormatLevel::SIX), level == FormatLevel::SIX);
+    }
 }

@@ -18,6 +18,7 @@ use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::fields::{self, FieldIndex};
 use flotilla_model::{Element, ExpiringFields, Floor, Parts, Type, keys};
+use flotilla_topology::policy::FormatLevel;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -295,6 +296,12 @@ impl Txn<'_> {
             if moves {
                 element.move_value_expiry(); // only now, as it may have overruled the old register
                 parts |= Parts::REGISTER;
+            }
+            if self.spares_unseen_writes()
+                && self.merges_at(FormatLevel::SIX)
+                && element.keep_expiry_of_totals(self.stamp(), key.floor)
+            {
+                parts |= Parts::KEPT;
             }
             Self::recount(key, &before, &element);
             return self.put_element(key, (Type::Hash, &field.name), &before, element, parts);

@@ -6,6 +6,9 @@
 //! kept expiry then takes the register's place. A command that writes the register cancels those that
 //! it has seen, which is why each cluster has its own.
 //!
+//! From level 6, a command that sets the expiry of a counter keeps that expiry too, because the
+//! increments before it survive a removal that had not seen them.
+//!
 //! It is stored as the [`Reset`] of a reserved origin, whose amount is `at << 1 | passed`.
 //!
 //! Creating the field again keeps out all kept expiries.
@@ -80,6 +83,18 @@ impl Element {
             by: seen.stamp,
         });
         true
+    }
+
+    /// Keeps the expiry that the command at `stamp` has just set, if the field has counter totals.
+    /// Returns whether it did. Needs format level 6.
+    #[doc(hidden)]
+    pub fn keep_expiry_of_totals(&mut self, stamp: Stamp, floor: Floor) -> bool {
+        self.contributions(floor).is_some() && self.keep_expiry(stamp, floor)
+    }
+
+    /// Whether it has a kept expiry that a release below format level 6 would let a removal overrule.
+    pub(super) fn has_level_6_parts(&self) -> bool {
+        self.kept_expiries().any(|kept| kept.at != 0 && kept.stamp == kept.since)
     }
 
     /// Cancels the kept expiries. That of a write which was not seen still wins against this.

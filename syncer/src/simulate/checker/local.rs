@@ -16,14 +16,16 @@ use super::{fields, ordered};
 use std::collections::BTreeMap;
 
 /// The format level by whose rules a group writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Level {
     /// A field's expiry is part of its value, and floats are values.
     Three,
     /// Every key tombstone is firm, and no write keeps an expiry.
     Four,
-    #[default]
+    /// Only a write of a field's value keeps its expiry.
     Five,
+    #[default]
+    Six,
 }
 
 /// Where and when a command is executed.
@@ -147,7 +149,7 @@ impl Writer<'_> {
 
     /// Writes a key tombstone that yields from level 5, and then absorbs the totals of a string.
     fn yielding_floor(&mut self) {
-        if self.place.level != Level::Five {
+        if self.place.level < Level::Five {
             return self.floor();
         }
         self.delta.yielding = Some(Yielding { stamp: self.place.stamp, created: None });
@@ -172,7 +174,7 @@ impl Writer<'_> {
         if let Some(old) = there.filter(|old| creates && old.end > now) {
             self.delta.expiry = Some(Expiry { stamp, kind, end: 0, low: old.low });
         }
-        if level != Level::Five || self.delta.tombstone().stamp == stamp {
+        if level < Level::Five || self.delta.tombstone().stamp == stamp {
             return;
         }
         if let Some(end) = self.seen.end {
@@ -229,7 +231,7 @@ impl Writer<'_> {
     /// What a write records of the deadline of a visible field, from level 5.
     fn kept_field_expiry(&self, name: &[u8]) -> Option<KeptFieldExpiry> {
         let ExecContext { stamp, now, level, .. } = self.place;
-        let end = self.seen.untils.get(name).copied().filter(|_| level == Level::Five)?;
+        let end = self.seen.untils.get(name).copied().filter(|_| level >= Level::Five)?;
         let field = &self.before.elements[&(Kind::Hash, name.to_vec())];
         let since = field.operative_expiry(self.before.floor_at(now))?.stamp;
         Some(KeptFieldExpiry { stamp, since, end })
@@ -243,8 +245,20 @@ impl Writer<'_> {
             return self.register_until(Kind::Hash, name, value, end);
         }
         let name = (Kind::Hash, name.to_vec());
-        let expiry = self.field_expiry(&name, end, false);
+        let mut expiry = self.field_expiry(&name, end, false);
+        let ExecContext { stamp, now, level, .. } = self.place;
+        if level >= Level::Six && end != 0 && self.is_counter(&name, now) {
+            expiry.kept.extend(KeptFieldExpiry { stamp, since: stamp, end }.alone());
+        }
         self.delta.elements.insert(name, expiry);
+    }
+
+    /// Whether a counter total contributes to a visible field.
+    fn is_counter(&self, name: &(Kind, Text), now: u64) -> bool {
+        let floor = self.before.floor_at(now);
+        let (hiding, field) =
+            (self.before.hiding(name.0, floor), self.before.elements[name].at(floor, now));
+        field.sums.keys().any(|who| field.adds(*who, hiding).is_some())
     }
 
     /// The register that makes a field expire at `end`, which cancels the kept expiry. For 0, only
@@ -258,7 +272,7 @@ impl Writer<'_> {
         if end == 0 && all.into_iter().flatten().all(|expiry| expiry.end <= now) {
             return Element::default();
         }
-        let (low, of_removal) = (old.expired_before(floor, now), removes && level == Level::Five);
+        let (low, of_removal) = (old.expired_before(floor, now), removes && level >= Level::Five);
         let live = old.kept.values().filter(|kept| kept.end != 0);
         let cancel = |kept: &KeptFieldExpiry| KeptFieldExpiry { since: stamp, end: 0, ..*kept };
         Element {
@@ -274,7 +288,7 @@ impl Writer<'_> {
         let key = self.before.with(&self.delta);
         let old = self.before.elements.get(name).cloned().unwrap_or_default();
         let all = [key.tombstone(), key.floor_at(now)].map(|floor| old.operative_expiry(floor));
-        if level != Level::Five || all.iter().flatten().any(|expiry| expiry.end > now) {
+        if level < Level::Five || all.iter().flatten().any(|expiry| expiry.end > now) {
             return self.field_expiry(name, 0, false);
         }
         let deleted = key.counting_yielding().filter(|_| name.0 == Kind::Hash);
