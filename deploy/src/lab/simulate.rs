@@ -1,11 +1,11 @@
 //! `flotilla simulate`: deterministic simulation. Runs seeded multi-cluster histories in one
-//! process and checks that the clusters converge. Exits with code 1 if a history fails.
+//! process and checks that the clusters equal an oracle. Exits with code 1 if a history fails.
 
 use crate::exit;
 use clap::Args;
-use flotilla_base::flaws::{Flaw, with_trusted_successions};
+use flotilla_base::flaws::{self, Flaw, LaterFlaw};
 use flotilla_failover::simulate as failover;
-use flotilla_syncer::simulate::{self, calibrate, homes, splits};
+use flotilla_syncer::simulate::{self, calibrate, exemptions, homes, splits};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,15 +52,14 @@ pub struct SimulateArgs {
 #[derive(Clone, Copy)]
 enum Bug {
     Flaw(Flaw),
-    /// The bug of `--split`.
-    SuccessionsTrusted,
+    Later(LaterFlaw),
 }
 
 impl Bug {
     fn name(self) -> String {
         match self {
             Bug::Flaw(flaw) => format!("{flaw:?}"),
-            Bug::SuccessionsTrusted => "SuccessionsTrusted".to_owned(),
+            Bug::Later(flaw) => format!("{flaw:?}"),
         }
     }
 }
@@ -70,8 +69,13 @@ fn with_bug<T>(bug: Option<Bug>, history: impl FnOnce(Option<Flaw>) -> T) -> T {
     match bug {
         None => history(None),
         Some(Bug::Flaw(flaw)) => history(Some(flaw)),
-        Some(Bug::SuccessionsTrusted) => with_trusted_successions(|| history(None)),
+        Some(Bug::Later(flaw)) => flaws::with_later(flaw, || history(None)),
     }
+}
+
+/// Whether the histories have a home: on request, or because only those expose the bug.
+fn has_home(args: &SimulateArgs, bug: Option<Bug>) -> bool {
+    args.home || matches!(bug, Some(Bug::Later(flaw)) if homes::exposes_later(flaw))
 }
 
 /// Runs `flotilla simulate`.
@@ -83,7 +87,7 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
         return Ok(code(end.is_ok()));
     }
     if args.trace {
-        let (story, end) = with_bug(bug, |flaw| match (args.split, args.home) {
+        let (story, end) = with_bug(bug, |flaw| match (args.split, has_home(&args, bug)) {
             (true, _) => splits::trace(args.first, args.home),
             (false, true) => homes::trace(args.first, flaw),
             (false, false) => simulate::trace(args.first, flaw),
@@ -100,9 +104,12 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
     if args.split {
         println!("{tally}");
     }
+    if !args.auto {
+        println!("{}", exemptions::report());
+    }
     let Some((seed, broken)) = broken else { return Ok(ExitCode::SUCCESS) };
     println!("seed {seed}: {}: {}", broken.invariant, broken.what);
-    let home = if args.home {
+    let home = if has_home(&args, bug) {
         " --home"
     } else if args.auto {
         " --auto"
@@ -110,7 +117,8 @@ pub fn run(args: SimulateArgs) -> anyhow::Result<ExitCode> {
         ""
     };
     let split = if args.split { " --split" } else { "" };
-    println!("for the event log, run: flotilla simulate{home}{split} --trace --first {seed}");
+    let flaw = bug.map_or(String::new(), |bug| format!(" --flaw {}", bug.name()));
+    println!("for the event log, run: flotilla simulate{home}{split}{flaw} --trace --first {seed}");
     Ok(ExitCode::from(exit::FAILED))
 }
 
@@ -120,10 +128,13 @@ fn code(passed: bool) -> ExitCode {
 
 fn bugs(args: &SimulateArgs) -> Vec<Bug> {
     if args.split {
-        return vec![Bug::SuccessionsTrusted];
+        return vec![Bug::Later(LaterFlaw::SuccessionsTrusted)];
     }
-    let flaws = if args.auto { failover::FLAWS } else { calibrate::FLAWS };
-    flaws.iter().copied().map(Bug::Flaw).collect()
+    if args.auto {
+        return failover::FLAWS.iter().copied().map(Bug::Flaw).collect();
+    }
+    let later = calibrate::LATER_FLAWS.iter().copied().map(Bug::Later);
+    calibrate::FLAWS.iter().copied().map(Bug::Flaw).chain(later).collect()
 }
 
 fn bug_named(name: &str, bugs: &[Bug]) -> anyhow::Result<Bug> {
@@ -154,7 +165,7 @@ fn search(
             let tally = splits::run(seed, args.home, args.only.as_deref());
             return tally.map(|tally| *total.lock().expect("adding does not panic") += tally);
         }
-        if args.home {
+        if has_home(args, bug) {
             return homes::run(seed, flaw, args.only.as_deref()).map(drop);
         }
         simulate::run_only(seed, flaw, args.only.as_deref())
@@ -168,17 +179,17 @@ fn search(
 /// Prints the calibration table. Succeeds if every injected bug was found.
 fn calibrated(args: &SimulateArgs) -> ExitCode {
     let mut all = true;
-    println!("{:<20} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");
+    println!("{:<24} {:>10} {:>12}  invariant", "injected bug", "histories", "seed");
     for bug in bugs(args) {
         let (done, broken, _) = search(args, Some(bug));
         let name = bug.name();
         match broken {
             Some((seed, broken)) => {
-                println!("{name:<20} {done:>10} {seed:>12}  {}", broken.invariant);
+                println!("{name:<24} {done:>10} {seed:>12}  {}", broken.invariant);
             }
             None => {
                 all = false;
-                println!("{name:<20} {done:>10}  NOT FOUND");
+                println!("{name:<24} {done:>10}  NOT FOUND");
             }
         }
     }

@@ -5,7 +5,7 @@
 //! do not reach: collecting a key's metadata row before its type register is stable.
 
 use super::run;
-use flotilla_base::flaws::Flaw;
+use flotilla_base::flaws::{Flaw, LaterFlaw};
 
 /// The injected bugs that the simulator must detect.
 pub const FLAWS: &[Flaw] = &[
@@ -56,6 +56,11 @@ pub const FLAWS: &[Flaw] = &[
     Flaw::ShipsNoOps,
     Flaw::ParkedSkipped,
 ];
+
+/// The same for the bugs that [`Flaw`] cannot name.
+#[doc(hidden)]
+pub const LATER_FLAWS: &[LaterFlaw] =
+    &[LaterFlaw::RemovedExpiryRejoins, LaterFlaw::EarlyWatermarksDropped];
 
 /// How an injected bug was detected.
 #[derive(Debug, Clone, PartialEq, Eq)]

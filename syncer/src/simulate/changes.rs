@@ -1,5 +1,6 @@
 //! Narrows a simulated full sync to the changed keys, with the rules of the product.
 
+use super::commands::KEYS;
 use super::group::{MemoryRows, Replica};
 use flotilla_group::context::GroupContext;
 use flotilla_group::sync::full::changes::{Basis, ChangedKeys, Entries, Next, read_page};
@@ -46,14 +47,19 @@ fn record(entry: &Committed) -> Record {
     Record { id: entry.log_id, kind, payload }
 }
 
-/// Compares all element rows, and returns one that only `holder` has although its key is not listed.
+/// Compares the element rows of [`KEYS`], and returns one that only `holder` has although its key is
+/// not listed. With a home those keys only grow, so garbage collection cannot be the reason.
 pub(super) fn unlisted_difference(
     (holder, other): (&MemoryRows, &MemoryRows),
     slots: SlotRange,
     listed: &ChangedKeys,
 ) -> Option<RowKey> {
     let rows = holder.range(keys::of_slots(keys::ELEMENT, slots)).map(|(row, _)| row);
-    rows.filter(|row| !other.contains_key(*row)).filter_map(|row| keys::decode(row).ok()).find(
-        |row| matches!(row, RowKey::Element { key, .. } if listed.iter().all(|it| it.1 != key)),
-    )
+    let is_unlisted = |key: &[u8]| {
+        KEYS.iter().any(|it| it.as_bytes() == key) && listed.iter().all(|it| it.1[..] != *key)
+    };
+    let lacking = rows.filter(|row| !other.contains_key(*row));
+    lacking
+        .filter_map(|row| keys::decode(row).ok())
+        .find(|row| matches!(row, RowKey::Element { key, .. } if is_unlisted(key)))
 }

@@ -253,23 +253,43 @@ fn run(rows: &dyn Rows, overlay: &mut Overlay, at: EvalContext, line: &str) -> S
     text(&flotilla_eval::command(&mut txn, &parse(line)).expect("rows in memory can be read"))
 }
 
-/// The key after a command in an unsynced namespace, starting from `before`.
-pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
-    let origin = Origin { cluster: ClusterId(1), incarnation: Incarnation(1) };
-    let (stamp, slots) = (Stamp::ZERO, SlotRange::ALL);
-    let at = |now_ms| EvalContext {
-        origin,
-        slots,
+fn unsynced_at(now_ms: u64) -> EvalContext {
+    EvalContext {
+        origin: Origin { cluster: ClusterId(1), incarnation: Incarnation(1) },
+        slots: SlotRange::ALL,
         synced: Synced::No,
-        stamp,
+        stamp: Stamp::ZERO,
         now_ms,
         applied_clock_ms: now_ms,
         forgotten_ms: 0,
         chance: 0,
-    };
+    }
+}
+
+/// An unsynced namespace. It has no timestamps, tombstones or merges.
+#[derive(Clone, Default)]
+pub struct Unsynced(MemoryRows);
+
+impl Unsynced {
+    pub fn execute(&mut self, ms: u64, line: &str) {
+        let mut overlay = Overlay::new();
+        overlay.begin(1);
+        run(&self.0, &mut overlay, unsynced_at(ms), line);
+        overlay.finish().apply_to(&mut self.0);
+    }
+
+    pub fn inspect(&self, key: &str, ms: u64) -> Seen {
+        let mut overlay = Overlay::new();
+        overlay.begin(1);
+        inspect(&mut |line| run(&self.0, &mut overlay, unsynced_at(ms), line), key)
+    }
+}
+
+/// The key after a command in an unsynced namespace, starting from `before`.
+pub fn expected(before: &Seen, ms: u64, key: &str, line: &str) -> Seen {
     let (rows, mut overlay) = (MemoryRows::new(), Overlay::new());
     overlay.begin(1);
-    let mut ask = |ms, line: &str| run(&rows, &mut overlay, at(ms), line);
+    let mut ask = |ms, line: &str| run(&rows, &mut overlay, unsynced_at(ms), line);
     match before[0].as_str() {
         "string" => drop(ask(1, &format!("SET {key} {}", before[1]))),
         "hash" => {

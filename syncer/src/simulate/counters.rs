@@ -124,6 +124,16 @@ impl Added {
         }
     }
 
+    /// Whether the total of an increment has one that a fenced cluster made unseen.
+    fn is_continued_unseen(
+        &self,
+        name: &Name,
+        one: &Increment,
+        is_unseen: &dyn Fn(Stamp) -> bool,
+    ) -> bool {
+        self.each[name].iter().any(|it| it.start == one.start && is_unseen(it.stamp))
+    }
+
     /// The total of some of a counter's increments.
     fn total(&self, name: &Name, some: impl Fn(&Increment) -> bool) -> i128 {
         let each = self.each.get(name).into_iter().flatten();
@@ -178,10 +188,11 @@ impl World {
 
     fn check_string(&self, name: &Name, history: &KeyHistory) -> Step {
         let (added, slot) = (&self.oracle.added, Slot::of(&name.0));
-        let most = added.total(name, |it| {
-            !history.was_seen(it) || self.mesh.may_outlive_deletes(slot, it.start)
+        let is_unseen = |stamp| self.mesh.may_outlive_deletes(slot, stamp);
+        let most = added.total(name, |it| !history.was_seen(it) || is_unseen(it.start));
+        let least = added.total(name, |it| {
+            history.must_count(it) && !added.is_continued_unseen(name, it, &is_unseen)
         });
-        let least = added.total(name, |it| self.mesh.fences == 0 && history.must_count(it));
         for (place, groups) in self.clusters.iter().enumerate() {
             let rows = &groups[self.group_of(place, slot)].state.rows;
             let (invariant, shown) = match shown_increments(rows, name, self.now_ms) {

@@ -8,7 +8,9 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::{Leader, LeaderClock, Work};
-use flotilla_group::messages::backup::{Answer, SplitGate, SplitStep, Step};
+use flotilla_group::messages::backup::{
+    Answer, Destination, SplitGate, SplitStep, Step, split_destination,
+};
 use flotilla_group::messages::exec;
 use flotilla_group::messages::transaction::Ask;
 use flotilla_group::proposer::{EntryOutcome, Proposal, Proposer};
@@ -92,6 +94,8 @@ pub struct SimGroup {
     pub gate: SplitGate,
     /// The lengths of its log after its gate last opened, and before it last closed.
     pub open_during: Range<usize>,
+    /// Its last entry when its cursors were last checked.
+    pub cursors_checked: LogId,
     term: u64,
     flying: VecDeque<Proposal>,
 }
@@ -123,6 +127,7 @@ impl SimGroup {
             order: None,
             gate: SplitGate::Open,
             open_during: Range::default(),
+            cursors_checked: LogId::default(),
             term: 1,
             flying: VecDeque::new(),
         }
@@ -304,8 +309,10 @@ impl SimGroup {
     pub fn drop_slot(&mut self, slot: Slot, clock: LeaderClock, rng: &mut SimRng) {
         self.commit_all(rng);
         let hole = SlotRange { first: slot, last: slot };
-        let ranges = [keys::HEAD, keys::ELEMENT].map(|kind| keys::of_slots(kind, hole));
-        self.state.rows.retain(|row, _| !ranges.iter().any(|range| range.contains(row)));
+        self.state.rows.retain(|row, _| {
+            let owner = split_destination(&RowOp::Delete { key: row.clone() });
+            owner.expect("every row has an owner") != Destination::Slot(slot)
+        });
         let note = LossNote { holes: vec![hole], ..LossNote::default() };
         self.state.rows.insert(LossNote::ROW, note.encode());
         self.lagging = self.state.clone();

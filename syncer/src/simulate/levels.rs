@@ -5,12 +5,14 @@ use super::world::{Broken, Step, World};
 use flotilla_topology::policy::FormatLevel;
 
 impl World {
-    /// The first history of a seed. Two in seventeen stay at format level 4, and two go on to 5.
+    /// The first history of a seed. Two in seventeen stay at format level 4, two go on from there
+    /// to 5, and one goes from 5 to 6.
     pub(super) fn at_some_level(seed: u64, trace: bool) -> World {
         let world = World::new(seed, trace);
         match seed % 17 {
             0 | 1 => world.starting_at(FormatLevel::FOUR, None),
             14 | 15 => world.starting_at(FormatLevel::FOUR, Some(FormatLevel::FIVE)),
+            7 => world.starting_at(FormatLevel::FIVE, Some(FormatLevel::SIX)),
             _ => world,
         }
     }
@@ -43,7 +45,7 @@ impl World {
         let Some(level) = self.upgrade.filter(|_| self.rng.chance(15)) else { return };
         for group in 0..self.clusters[cluster].len() {
             let state = &mut self.clusters[cluster][group];
-            if level == FormatLevel::FIVE && state.leader.policy.shipped_level < level {
+            if level >= FormatLevel::FIVE && state.leader.policy.shipped_level < level {
                 // The checker must judge the work in flight by the rules that it was evaluated by.
                 state.commit_all(&mut self.rng);
                 self.witness((cluster, group));

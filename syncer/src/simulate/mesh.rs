@@ -12,7 +12,7 @@
 use super::commands::KEYS;
 use super::group::SimGroup;
 use super::merge::FullSync;
-use super::world::{Broken, Step, World, origin};
+use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_group::leader::Work;
 use flotilla_group::sync::cursor;
@@ -73,6 +73,15 @@ struct Unseen {
     /// By slot, the timestamp up to which all surviving clusters have its writes.
     seen: BTreeMap<Slot, Stamp>,
     until: Stamp,
+    /// When it began to rejoin, in milliseconds.
+    returned_ms: Option<u64>,
+}
+
+impl Unseen {
+    fn has(&self, slot: Slot, stamp: Stamp) -> bool {
+        let seen = self.seen.get(&slot).copied().unwrap_or(Stamp::ZERO);
+        self.cluster == stamp.cluster && seen < stamp && stamp <= self.until
+    }
 }
 
 /// The state of fences and rejoins.
@@ -113,10 +122,19 @@ impl Mesh {
     /// Whether a fenced cluster made this write unseen. A delete whose tombstone was collected in
     /// the meantime cannot remove it.
     pub(super) fn may_outlive_deletes(&self, slot: Slot, stamp: Stamp) -> bool {
-        self.unseen.iter().filter(|unseen| unseen.cluster == stamp.cluster).any(|unseen| {
-            let seen = unseen.seen.get(&slot).copied().unwrap_or(Stamp::ZERO);
-            seen < stamp && stamp <= unseen.until
-        })
+        self.unseen.iter().any(|unseen| unseen.has(slot, stamp))
+    }
+
+    /// Whether this is an unseen write of a cluster that is still fenced.
+    pub(super) fn is_awaited(&self, slot: Slot, stamp: Stamp) -> bool {
+        self.fenced().any(|at| origin(at).cluster == stamp.cluster)
+            && self.may_outlive_deletes(slot, stamp)
+    }
+
+    /// Whether a fenced cluster had begun to rejoin by the time of this write, by any clock.
+    pub(super) fn follows_return(&self, stamp: Stamp) -> bool {
+        let written_ms = stamp.hlc.ms() + OFFSET_MAX_MS as u64;
+        self.unseen.iter().filter_map(|unseen| unseen.returned_ms).any(|ms| ms <= written_ms)
     }
 
     /// The clusters that are not fenced.
@@ -187,7 +205,7 @@ impl World {
         if !fenced.is_empty() && (live.len() < 2 || self.rng.chance(25)) {
             let cluster = self.rng.pick(&fenced);
             self.begin_return(cluster);
-        } else if live.len() > 1 && !self.splits.delays_fences() && self.rng.chance(fence) {
+        } else if live.len() > 1 && self.allows_fences() && self.rng.chance(fence) {
             let cluster = self.rng.pick(&live);
             self.begin_fence(cluster);
         }
@@ -206,7 +224,8 @@ impl World {
         self.end_moves()
     }
 
-    fn end_moves(&mut self) -> Step<bool> {
+    /// Completes the current fence or rejoin. Returns whether any cluster is fenced afterwards.
+    pub(super) fn end_moves(&mut self) -> Step<bool> {
         for _ in 0..MOVES_MAX {
             if self.mesh.moving.is_none() {
                 break;
@@ -272,7 +291,8 @@ impl World {
             self.end_unseen(cluster); // its rejoin did not complete
         }
         let until = Stamp { hlc: Hlc(u64::MAX), cluster: origin(cluster).cluster };
-        let unseen = Unseen { cluster: until.cluster, seen: BTreeMap::new(), until };
+        let unseen =
+            Unseen { cluster: until.cluster, seen: BTreeMap::new(), until, returned_ms: None };
         self.mesh.unseen.push(unseen);
         self.mesh.status[cluster] = PeerStatus::Fenced;
         self.mesh.version += 1;
@@ -328,6 +348,7 @@ impl World {
     }
 
     pub(super) fn begin_return(&mut self, cluster: usize) {
+        self.mesh.unseen_of(cluster).returned_ms.get_or_insert(self.now_ms);
         self.mesh.status[cluster] = PeerStatus::Live;
         self.mesh.version += 1;
         for group in 0..self.clusters[cluster].len() {
@@ -356,6 +377,7 @@ impl World {
     }
 
     fn advance(&mut self) {
+        self.note_partial_writes();
         if self.homes.is_some() && self.fail_back() {
             return;
         }

@@ -12,6 +12,8 @@
 //! * `level`: after a fence, the survivors hold the same writes of the fenced cluster.
 //! * `converge`: all clusters show the same data, which matches an oracle that joined every effect
 //!   and never ran garbage collection or a full sync.
+//! * `equals_model`: that holds after fences too, except in the cases of `unseen`. [`exemptions`]
+//!   counts them.
 //! * `counter_back`, `counter_lost`: no increment that a reset had seen counts again, and a string
 //!   has those made after its last reset. This is tracked independently of the merge rules, which
 //!   could be equally wrong everywhere.
@@ -33,8 +35,8 @@
 //! until it is detected.
 //!
 //! After a fence, `deleted_is_back` also checks that no write is visible despite a later delete.
-//! `counter_lost` applies only without fences, and not where a firm tombstone, an expiry or another
-//! type hides the increments.
+//! `counter_lost` does not apply where a firm tombstone, an expiry or another type hides the
+//! increments, nor to those of a fenced cluster.
 //!
 //! A history has two to four clusters, and up to two active syncers per group. Seeds differ in what
 //! else they exercise:
@@ -45,10 +47,13 @@
 //! * One in seven increments floats or scores.
 //! * One in seven resets counters and deletes expiring keys and fields while other clusters write
 //!   to them.
-//! * Two in seventeen stay at format level 4, and two more move from there to 5.
+//! * Two in seventeen stay at format level 4, two more move from there to 5, and one from 5 to 6.
 //! * One in eleven runs a second history of HyperLogLogs, and one in seven of a consumer group.
+//! * One in three of those with fences runs another with every kind of write (`any_write`).
 
 pub mod calibrate;
+
+mod any_write;
 
 mod checker;
 
@@ -61,6 +66,9 @@ mod counters;
 mod changes;
 
 mod dead;
+
+#[doc(hidden)]
+pub mod exemptions;
 
 mod rng;
 
@@ -94,7 +102,11 @@ mod event_log;
 
 mod streams;
 
+mod tokens;
+
 mod traffic;
+
+mod unseen;
 
 mod world;
 
@@ -109,6 +121,8 @@ const SETTLE_ROUNDS: usize = 6;
 const COLLECT_ROUNDS: usize = 8;
 /// A clock jump that passes every expiry.
 const LATER_MS: u64 = 1_000;
+/// The same for the long expiries of `any_write`.
+const MUCH_LATER_MS: u64 = 200_000;
 
 /// Runs one history.
 pub fn run(seed: u64, flaw: Option<Flaw>) -> Result<(), Broken> {
@@ -124,7 +138,7 @@ pub fn run_only(seed: u64, flaw: Option<Flaw>, only: Option<&str>) -> Result<(),
 }
 
 /// Runs the history of a seed, and again below format level 4 if it uses field expiry. Unless a bug
-/// is injected, its histories of HyperLogLogs and of a consumer group follow if it has them.
+/// is injected, its other histories follow.
 /// Returns the result, with the world that failed if one did.
 fn histories(
     seed: u64,
@@ -142,6 +156,14 @@ fn histories(
     }
     if end.is_ok() && flaw.is_none() && hyperloglogs::is_used_by(seed) {
         world = World::with_hyperloglogs(seed, trace);
+        end = history(&mut world, only);
+    }
+    if end.is_ok()
+        && flaw.is_none()
+        && any_write::is_used_by(seed)
+        && let Some(with_fences) = World::with_any_write(seed, trace)
+    {
+        world = with_fences;
         end = history(&mut world, only);
     }
     if end.is_ok() && flaw.is_none() && only.is_none() && streams::is_used_by(seed) {
@@ -210,6 +232,9 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     }
     heed(world.check_field_indexes())?;
     world.end_faults();
+    if let Some(workload) = world.any_write {
+        heed(world.write_during_last_fence(workload))?;
+    }
     // The survivors must converge even if the fenced clusters never rejoin.
     if world.settle_apart()? && heed(world.settle(SETTLE_ROUNDS))? && heed(world.check_arrived())? {
         heed(world.converge(SETTLE_ROUNDS))?;
@@ -225,18 +250,26 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     }
     heed(world.converge(SETTLE_ROUNDS))?;
     heed(world.check_rules())?;
-    heed(world.check_counters())?;
     heed(world.check_level())?;
-    heed(world.check_members())?;
-    heed(world.check_streams())?;
-    world.now_ms += LATER_MS;
+    // These checks assume that no value is copied or moved.
+    let stays_in_key = world.any_write.is_none();
+    if stays_in_key {
+        heed(world.check_counters())?;
+        heed(world.check_members())?;
+        heed(world.check_streams())?;
+    }
+    world.now_ms += if stays_in_key { LATER_MS } else { MUCH_LATER_MS };
     heed(world.settle(COLLECT_ROUNDS))?;
     heed(world.converge(COLLECT_ROUNDS))?;
     heed(world.check_rules())?;
-    heed(world.check_streams())?;
-    heed(world.check_members())?;
+    if stays_in_key {
+        heed(world.check_streams())?;
+        heed(world.check_members())?;
+    }
     heed(world.check_collected())?;
     heed(world.check_field_indexes())?;
+    let (compared, exempt) = world.oracle.exemptions();
+    exemptions::note(compared, exempt);
     Ok(())
 }
 
@@ -248,7 +281,7 @@ impl World {
             self.full_sync_all()?;
             self.settle(rounds)?;
         }
-        self.check_converged()
+        self.compare_with_oracle()
     }
 }
 

@@ -5,16 +5,17 @@ use super::counters::Added;
 use super::group::{MemoryRows, SimGroup};
 use super::hyperloglogs::Members;
 use super::streams::Committed;
+use super::unseen::{Case, Comparison, KeyHistory, Stored};
 use super::world::{Broken, Step, World};
-use flotilla_eval::{EvalContext, SlotDigest, Txn};
+use flotilla_eval::{EvalContext, Txn};
 use flotilla_group::inspect::census;
 use flotilla_group::sync::cursor;
 use flotilla_model::chunks::base_row::BaseRow;
 use flotilla_model::entry::{Entry, RowOp, SequenceGuard};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_model::{
-    Effect, ElementExpiry, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head,
-    effect_of, keys,
+    Effect, Floor, Head, Parts, Register, Synced, Type, decode_element, decode_head, effect_of,
+    keys,
 };
 use flotilla_raft::Body;
 use flotilla_topology::ids::{ClusterId, Incarnation, LogId, Origin};
@@ -36,69 +37,11 @@ pub struct Oracle {
     pub(super) added: Added,
     pub(super) members: Members,
     pub(super) streams: Committed,
-    expiries: BTreeMap<Slot, ExpiryHistory>,
+    keys: BTreeMap<bytes::Bytes, KeyHistory>,
+    /// The keys that have differed from the joined rows after a fence, with the first reason.
+    exempt: BTreeMap<bytes::Bytes, Case>,
     /// Entries of each group with effects, by slots that they touched.
     pub(super) touched: BTreeMap<(usize, usize), Vec<(u64, SlotRange)>>,
-}
-
-/// The expiry history of the keys in one slot.
-#[derive(Default)]
-struct ExpiryHistory {
-    /// The earliest expiry time that was ever set, in milliseconds.
-    first_ms: Option<u64>,
-    /// The timestamps of the commands that set or removed an expiry, including key deletes.
-    changes: Vec<Stamp>,
-    /// The hash fields, by key and name.
-    fields: BTreeMap<(bytes::Bytes, bytes::Bytes), FieldHistory>,
-}
-
-/// What was written to one hash field.
-#[derive(Default)]
-struct FieldHistory {
-    expiries: Vec<ElementExpiry>,
-    /// The timestamps of its values and removals.
-    writes: Vec<Stamp>,
-    /// When its counter totals began.
-    starts: Vec<Stamp>,
-}
-
-impl FieldHistory {
-    /// Whether an unseen write can uncover what an expiry register has hidden by `now_ms`. A later
-    /// register can. So can, for counter totals, an overwrite in time or a change of the key.
-    fn is_uncovered(
-        &self,
-        now_ms: u64,
-        key_changed: bool,
-        is_unseen: impl Fn(Stamp) -> bool,
-    ) -> bool {
-        self.expiries.iter().filter(|old| (1..=now_ms).contains(&old.at)).any(|old| {
-            let is_within = |it: Stamp| it > old.stamp && it.hlc.ms() < old.at;
-            let has_total = self.starts.iter().any(|start| start.hlc.ms() < old.at);
-            self.expiries.iter().any(|new| new.stamp > old.stamp && is_unseen(new.stamp))
-                || (has_total && self.writes.iter().any(|it| is_within(*it) && is_unseen(*it)))
-                || (key_changed && self.starts.iter().any(|it| is_within(*it)))
-        })
-    }
-}
-
-impl ExpiryHistory {
-    fn note(&mut self, effect: &Effect) {
-        if let Effect::Element { ty: Type::Hash, key, name, element, .. } = effect {
-            let field = self.fields.entry((key.clone(), name.clone())).or_default();
-            field.expiries.extend(element.expiry());
-            field.writes.extend(element.register.as_ref().map(|register| register.stamp));
-            field.starts.extend(element.sums.iter().map(|sum| sum.start));
-        }
-        let Effect::Head { head, .. } = effect else { return };
-        if let Some(expiry) = head.expiry {
-            let at = Some(expiry.at).filter(|at| *at > 0);
-            self.first_ms = self.first_ms.into_iter().chain(at).min();
-            self.changes.push(expiry.stamp);
-        }
-        if !head.floor.is_none() {
-            self.changes.push(head.floor.stamp);
-        }
-    }
 }
 
 fn context(now_ms: u64) -> EvalContext {
@@ -162,7 +105,7 @@ impl Oracle {
             self.added.note(effect, entry.header.first);
             self.members.note(effect);
             self.streams.note(effect);
-            self.expiries.entry(effect.slot()).or_default().note(effect);
+            self.keys.entry(effect.key().clone()).or_default().note(effect, entry.header.last);
             let slots = SlotRange { first: effect.slot(), last: effect.slot() };
             self.touched.entry(at).or_default().push((id.index, slots));
         }
@@ -181,7 +124,12 @@ impl Oracle {
         &self.rows
     }
 
-    fn digest(&self, now_ms: u64) -> Vec<SlotDigest> {
+    /// The number of keys that were written, and the case of each one that is exempt.
+    pub(super) fn exemptions(&self) -> (usize, impl Iterator<Item = &'static str>) {
+        (self.keys.len(), self.exempt.values().map(|case| case.name()))
+    }
+
+    fn digest(&self, now_ms: u64) -> Digests {
         digest(&self.rows, SlotRange::ALL, now_ms)
     }
 
@@ -191,10 +139,14 @@ impl Oracle {
     }
 }
 
-fn digest(rows: &MemoryRows, slots: SlotRange, now_ms: u64) -> Vec<SlotDigest> {
+/// The digest of each visible key.
+type Digests = BTreeMap<bytes::Bytes, u128>;
+
+fn digest(rows: &MemoryRows, slots: SlotRange, now_ms: u64) -> Digests {
     let mut overlay = Overlay::new();
     let txn = Txn::new(View::new(rows, &mut overlay), context(now_ms));
-    flotilla_eval::digest(&txn, slots).expect("rows in memory can be read")
+    let each = flotilla_eval::visible_keys(&txn, slots);
+    each.map(|key| key.expect("rows in memory can be read").1).map(|it| (it.key, it.sum)).collect()
 }
 
 /// For each row, its key's stored tombstone, and its register if that is not hidden at `ms`. With
@@ -279,11 +231,11 @@ pub(super) fn dump_rows(rows: &MemoryRows) -> Vec<String> {
 }
 
 impl World {
-    /// Checks that every cursor names a committed entry of its source. The final checks show that
-    /// the effects below it have arrived too.
+    /// Checks that every cursor of a group that has changed names a committed entry of its source.
+    /// The final checks show that the effects below it have arrived too.
     pub(super) fn check_cursors(&mut self) -> Step {
         for (cluster, groups) in self.clusters.iter().enumerate() {
-            for group in groups {
+            for group in groups.iter().filter(|it| it.cursors_checked != it.state.meta.applied) {
                 let cursors = cursor::read_all(&group.state.rows).expect("rows in memory");
                 for ((origin, source), cursor) in cursors {
                     let place = usize::from(origin.cluster.0) - 1;
@@ -301,6 +253,8 @@ impl World {
                 }
             }
         }
+        let groups = self.clusters.iter_mut().flatten();
+        groups.for_each(|group| group.cursors_checked = group.state.meta.applied);
         Ok(())
     }
 
@@ -332,37 +286,78 @@ impl World {
         Ok(())
     }
 
-    /// Checks that all live clusters show the oracle's data, now and at later times.
-    ///
-    /// After a fence the oracle, which collects nothing, may keep writes that the clusters have
-    /// lost: the fenced cluster may have removed an expiry whose key the others had long collected.
-    /// The clusters must then agree with each other, and show nothing that the oracle knows to be
-    /// deleted.
+    /// Checks that all live clusters show the oracle's data, now and at later times. After a fence
+    /// a key may differ from the oracle by a [`Case`], but not between the clusters.
     pub fn check_converged(&self) -> Step {
+        self.exempt_keys().map(drop)
+    }
+
+    /// As [`World::check_converged`], and records the keys that are exempt.
+    pub(super) fn compare_with_oracle(&mut self) -> Step {
+        for (key, case) in self.exempt_keys()? {
+            self.oracle.exempt.entry(key).or_insert(case);
+        }
+        Ok(())
+    }
+
+    fn exempt_keys(&self) -> Step<Vec<(bytes::Bytes, Case)>> {
         let groups = self.clusters.iter().flatten();
         let clocks = groups.map(|group| group.state.meta.clock.ms());
         let now = clocks.max().unwrap_or(0).max(self.now_ms);
+        let (live, mut exempt) = (self.mesh.live(), Vec::new());
         for ms in [now, now + 1, now + 3, now + 100] {
-            let live = self.mesh.live();
-            let first = live[0];
-            let want = match self.mesh.fences {
-                0 => self.oracle.digest(ms),
-                _ => self.shown(first, ms),
+            let (first, want) = (self.shown(live[0], ms), self.oracle.digest(ms));
+            let broken = |invariant, place: usize, what: String| {
+                let (rows, oracle) = (self.rows_of(place), self.oracle.dump());
+                let what = format!("cluster {place} at {ms}: {what}\n{rows}\noracle:\n{oracle}");
+                Err(Broken { invariant, what })
             };
-            for place in live {
-                if self.shown(place, ms) != want {
-                    let what = format!(
-                        "cluster {place} at {ms}:\n{}\ncluster {first}:\n{}\noracle:\n{}",
-                        self.rows_of(place),
-                        self.rows_of(first),
-                        self.oracle.dump()
-                    );
-                    return Err(Broken { invariant: "converge", what });
+            if let Some(place) = live[1..].iter().find(|place| self.shown(**place, ms) != first) {
+                let what = format!("differs from\n{}\nwith", self.rows_of(live[0]));
+                return broken("converge", *place, what);
+            }
+            if let Some(key) = first.keys().find(|key| !self.oracle.keys.contains_key(*key)) {
+                return broken("converge", live[0], format!("{key:?} was never written"));
+            }
+            for (key, history) in &self.oracle.keys {
+                let slot = Slot::of(key);
+                if !history.has(|stamp| self.mesh.may_outlive_deletes(slot, stamp)) {
+                    if first.get(key) == want.get(key) {
+                        continue;
+                    }
+                    let invariant = if self.mesh.fences == 0 { "converge" } else { "equals_model" };
+                    return broken(invariant, live[0], format!("{key:?} has no unseen write"));
+                }
+                if history.has(|stamp| self.mesh.is_awaited(slot, stamp)) {
+                    continue; // it is compared once the fenced cluster has rejoined
+                }
+                match self.compare(live[0], key, ms, |it| it.cases()) {
+                    Ok(cases) => exempt.extend(cases.first().map(|case| (key.clone(), *case))),
+                    Err(name) => {
+                        let what = format!("no case explains {name:?} of {key:?}");
+                        return broken("equals_model", live[0], what);
+                    }
                 }
             }
         }
         // The survivors cannot know what a fenced cluster has deleted.
-        if self.mesh.has_fenced() { Ok(()) } else { self.check_not_back(now) }
+        if !self.mesh.has_fenced() {
+            self.check_not_back(now)?;
+        }
+        Ok(exempt)
+    }
+
+    /// Judges a key of a cluster against the oracle's.
+    fn compare<T>(&self, place: usize, key: &[u8], ms: u64, judge: fn(&Comparison<'_>) -> T) -> T {
+        let slot = Slot::of(key);
+        let rows = &self.clusters[place][self.group_of(place, slot)].state.rows;
+        judge(&Comparison {
+            history: &self.oracle.keys[key],
+            shown: Stored::read(rows, key, ms),
+            oracle: Stored::read(&self.oracle.rows, key, ms),
+            is_unseen: &|stamp| self.mesh.may_outlive_deletes(slot, stamp),
+            follows_return: &|stamp| self.mesh.follows_return(stamp),
+        })
     }
 
     /// Whether the clusters differ, but only in expired keys or fields whose expiry a fenced cluster
@@ -370,27 +365,12 @@ impl World {
     /// not. The audit reports this, and full syncs repair it.
     pub(super) fn differs_by_expiries(&self) -> bool {
         let live = self.mesh.live();
-        let first = self.shown(live[0], self.now_ms);
-        let of = |all: &[SlotDigest], slot| all.iter().find(|digest| digest.slot == slot).copied();
-        let mut differing = live.iter().flat_map(|place| {
-            let shown = self.shown(*place, self.now_ms);
-            let slots = shown.iter().chain(&first).map(|digest| digest.slot);
-            slots.filter(|slot| of(&shown, *slot) != of(&first, *slot)).collect::<Vec<_>>()
-        });
-        let mut differing = differing.by_ref().peekable();
-        differing.peek().is_some() && differing.all(|slot| self.has_unseen_expiry(slot))
-    }
-
-    fn has_unseen_expiry(&self, slot: Slot) -> bool {
-        self.oracle.expiries.get(&slot).is_some_and(|expiries| {
-            let is_unseen = |stamp: Stamp| self.mesh.may_outlive_deletes(slot, stamp);
-            let changed = expiries.changes.iter().any(|change| is_unseen(*change));
-            (changed && expiries.first_ms.is_some_and(|at| at <= self.now_ms))
-                || expiries
-                    .fields
-                    .values()
-                    .any(|it| it.is_uncovered(self.now_ms, changed, is_unseen))
-        })
+        let shown: Vec<_> = live.iter().map(|place| self.shown(*place, self.now_ms)).collect();
+        let differs =
+            |key: &&bytes::Bytes| shown.iter().any(|it| it.get(*key) != shown[0].get(*key));
+        let mut differing = self.oracle.keys.keys().filter(differs).peekable();
+        differing.peek().is_some()
+            && differing.all(|key| self.compare(live[0], key, self.now_ms, |it| it.may_diverge()))
     }
 
     fn rows_of(&self, place: usize) -> String {
@@ -398,12 +378,9 @@ impl World {
         groups.map(|group| dump(&group.state.rows)).collect::<Vec<_>>().join("\n")
     }
 
-    fn shown(&self, place: usize, ms: u64) -> Vec<SlotDigest> {
+    fn shown(&self, place: usize, ms: u64) -> Digests {
         let groups = self.clusters[place].iter();
-        let each = groups.flat_map(|group| digest(&group.state.rows, group.context.slots, ms));
-        let mut shown: Vec<SlotDigest> = each.collect();
-        shown.sort_by_key(|digest| digest.slot);
-        shown
+        groups.flat_map(|group| digest(&group.state.rows, group.context.slots, ms)).collect()
     }
 
     /// Checks that no write is visible despite a later delete.

@@ -32,6 +32,13 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 }
 
 #[test]
+fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
+    let breaks = |seed| run_only(seed, None, Some("equals_model")).is_err();
+    let flaw = flaws::LaterFlaw::RemovedExpiryRejoins;
+    assert!(flaws::with_later(flaw, || (1..SEEDS).any(breaks)));
+}
+
+#[test]
 fn wrong_rules_for_field_expiry_are_found() {
     for flaw in [Flaw::FieldExpiryRestamped, Flaw::FieldExpiryUntombed] {
         let mut seeds = (1..SEEDS).filter(|seed| fields::is_used_by(*seed));

@@ -129,6 +129,8 @@ pub struct World {
     pub(super) homes: Option<Homes>,
     /// Set in a history of HyperLogLogs. The checker is then not used.
     pub(super) hyperloglogs: Option<Workload>,
+    /// Set in a history of `any_write`. The checker is then not used.
+    pub(super) any_write: Option<homes::workload::Workload>,
     /// Whether it is a history of a consumer group, whose commands the checker does not know.
     pub(super) has_consumers: bool,
     /// The format level to which the clusters rise during the history.
@@ -194,12 +196,12 @@ impl World {
 
     /// The same workload and faults in at most three clusters, which start small and split.
     pub(super) fn with_splits(self, seed: u64) -> World {
-        let World { rng, profile, clusters, homes, hyperloglogs, event_log, .. } = self;
+        let World { rng, profile, clusters, homes, hyperloglogs, any_write, event_log, .. } = self;
         let keys = profile.keys.max(2);
         let profile = Profile { splits: true, colocated: false, dead: None, keys, ..profile };
         let count = clusters.len().min(3);
         let world = World::with_profile(seed, event_log.is_some(), (rng, profile), count);
-        World { homes, hyperloglogs, ..world }
+        World { homes, hyperloglogs, any_write, ..world }
     }
 
     fn with_profile(
@@ -230,6 +232,7 @@ impl World {
             checker: Checker::default(),
             homes: None,
             hyperloglogs: None,
+            any_write: None,
             has_consumers: false,
             upgrade: None,
             now_ms: 10,
@@ -359,10 +362,7 @@ impl World {
             },
         }
         self.answers();
-        // Splits multiply the cursors, so reading them all would take most of a step's time.
-        if !self.profile.splits || self.rng.chance(10) {
-            self.check_cursors()?;
-        }
+        self.check_cursors()?;
         self.check_found()
     }
 
@@ -400,14 +400,25 @@ impl World {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.oracle.witness(at, &self.clusters[at.0][at.1]);
-        if self.hyperloglogs.is_some() || self.has_consumers || self.leaves_level_3() {
+        if !self.has_reference_rules() {
             return self.clusters[at.0][at.1].observed.clear();
         }
         self.checker.witness(at, &mut self.clusters[at.0][at.1]);
     }
 
+    /// Whether the checker knows the commands of this history.
+    pub(super) fn has_reference_rules(&self) -> bool {
+        let has_others =
+            self.hyperloglogs.is_some() || self.any_write.is_some() || self.has_consumers;
+        !has_others && !self.leaves_level_3()
+    }
+
     fn write(&mut self, cluster: usize) -> Step {
         self.maybe_upgrade(cluster);
+        if let Some(workload) = self.any_write {
+            self.write_any(cluster, workload);
+            return Ok(());
+        }
         if self.hyperloglogs.is_some() {
             self.write_hyperloglog(cluster);
             return Ok(());
@@ -590,8 +601,10 @@ impl World {
                 }
             }
             self.finish_fallbacks();
-            // Other histories run every pass, on which their known seeds depend.
-            is_idle = self.profile.splits && pass > 0 && self.are_idle(&routes);
+            // The known seeds of injected bugs and of homes depend on running every pass.
+            let is_known = self.mesh.compares_all || self.homes.is_some();
+            let may_stop = self.profile.splits || self.has_typed_writes() || !is_known;
+            is_idle = may_stop && pass > 0 && self.are_idle(&routes);
             for at in self.groups() {
                 while self.calls.get(&at).is_some_and(|calls| !calls.is_empty()) {
                     self.serve(at);

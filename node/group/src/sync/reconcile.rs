@@ -17,7 +17,7 @@ use crate::sync::live_set::LiveSet;
 use crate::sync::receipts;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
-use flotilla_base::flaws::{self, Flaw};
+use flotilla_base::flaws::{self, Flaw, LaterFlaw};
 use flotilla_model::view::{Row, View};
 use flotilla_model::{Parts, keys};
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, Origin};
@@ -222,7 +222,7 @@ pub(crate) fn defer_watermarks(view: &mut View<'_>, sync: &OpenFullSync) -> io::
         let cluster = heard.origin.cluster;
         !set.gave_up(cluster) && sync.cut.fenced.iter().any(|(fenced, _)| *fenced == cluster)
     });
-    if !deferred.cut.heard.is_empty() {
+    if !deferred.cut.heard.is_empty() && !flaws::has_later(LaterFlaw::EarlyWatermarksDropped) {
         let row = keys::deferred_watermarks(sync.cut.origin, sync.cut.group);
         view.put(row, deferred.encode(), Parts::NONE);
     }

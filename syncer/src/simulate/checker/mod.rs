@@ -189,7 +189,8 @@ impl Checker {
         let level = match level {
             FormatLevel::THREE => Level::Three,
             FormatLevel::FOUR => Level::Four,
-            _ => Level::Five,
+            FormatLevel::FIVE => Level::Five,
+            _ => Level::Six,
         };
         self.history.set_level(at, level);
     }
@@ -397,7 +398,7 @@ impl World {
     /// times.
     pub fn check_rules(&mut self) -> Step {
         self.check_found()?;
-        if self.mesh.fences > 0 || self.hyperloglogs.is_some() || self.leaves_level_3() {
+        if self.mesh.fences > 0 || !self.has_reference_rules() {
             return Ok(());
         }
         let clocks = self.clusters.iter().flatten().map(|group| group.state.meta.clock.ms());

@@ -1,16 +1,125 @@
-//! Clusters that lose their state, and what their peers tell them.
+//! Clusters that lose their state or stay fenced for long, and what their peers tell them.
 
 use super::super::world::{OFFSET_MAX_MS, Step, World, origin};
-use super::{CLUSTERS, KEYS, KEYS_USED, SETTLE_ROUNDS};
+use super::CLUSTERS;
 use flotilla_group::leader::Work;
 use flotilla_group::sync::cursor;
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_topology::ids::Origin;
-use flotilla_topology::slot::Slot;
 use tokio::sync::oneshot;
 
+/// The rounds of ticks and deliveries after which the live clusters have collected a tombstone.
+const GC_ROUNDS: usize = 4;
+/// The most rounds of client writes for which a fence or a rejoin runs before a long fence.
+const MOVE_ROUNDS_MAX: usize = 60;
+
 impl World {
+    /// Usually begins with a cold start, which gives each group a history id, as real groups have.
+    pub(super) fn maybe_start_cold(&mut self) {
+        if self.rng.chance(20) {
+            return;
+        }
+        for at in self.groups() {
+            let clock = self.clock(at);
+            let group = &mut self.clusters[at.0][at.1];
+            group.commit_all(&mut self.rng);
+            group.roll_back(group.log.len(), clock, &mut self.rng);
+            group.elect(&mut self.rng, 0);
+        }
+    }
+
+    /// Whether a further fence may begin. During a refill it could cut off the last whole copy.
+    pub(in crate::simulate) fn allows_fences(&self) -> bool {
+        !self.splits.delays_fences() && !self.has_incomplete_copy() && !self.awaits_first_tick()
+    }
+
+    /// Whether a peer knows a group that is not vetted only from a snapshot without a watermark. It
+    /// could not vet that group in a rejoin. A live link ends this state with its next tick.
+    fn awaits_first_tick(&self) -> bool {
+        let is_unvetted =
+            |at: &(usize, usize)| self.home_row(*at).is_some_and(|it| it.discarded_ms == 0);
+        self.has_typed_writes()
+            && self.groups().into_iter().filter(is_unvetted).any(|at| {
+                let context = &self.clusters[at.0][at.1].context;
+                self.clusters.iter().flatten().any(|peer| {
+                    let cursors =
+                        cursor::read_all(&peer.state.rows).expect("rows in memory can be read");
+                    cursors
+                        .get(&(context.origin, context.group))
+                        .is_some_and(|it| it.closed.hlc.0 == 0)
+                })
+            })
+    }
+
+    /// Takes further steps of the current fence or rejoin, if there is one.
+    pub(super) fn advance_moves(&mut self, steps: usize) {
+        for _ in 0..steps {
+            if self.mesh.moving().is_some() {
+                self.step_mesh();
+            }
+        }
+    }
+
+    /// Sometimes lets the survivors of a completed fence collect their garbage.
+    pub(super) fn maybe_collect(&mut self) -> Step {
+        let is_apart = self.mesh.has_fenced() && self.mesh.moving().is_none();
+        if is_apart && self.rng.chance(2) { self.settle(GC_ROUNDS) } else { Ok(()) }
+    }
+
+    /// Keeps a cluster fenced while clients go on writing, until the others have collected the
+    /// tombstones that it has missed.
+    pub(super) fn long_fence(&mut self) -> Step {
+        let is_only_fence = self.mesh.is_calm() && self.allows_fences();
+        if is_only_fence {
+            // A cluster that has confirmed its home is not cut off, and rejoins with its rows.
+            self.publish_maps();
+            self.carry_over(|_| true);
+            (0..6).try_for_each(|_| self.write_and_deliver(true))?;
+            match self.rng.roll(CLUSTERS + 1) {
+                CLUSTERS => self.fail_over(),
+                cluster => self.begin_fence(cluster),
+            }
+            self.check_homes()?;
+        }
+        for _ in 0..MOVE_ROUNDS_MAX {
+            if self.mesh.moving().is_none() {
+                break;
+            }
+            self.advance_moves(8);
+            self.publish_map_to_some_group();
+            self.write_and_deliver(false)?;
+        }
+        if !self.mesh.has_fenced() || self.mesh.moving().is_some() {
+            return Ok(());
+        }
+        self.publish_maps();
+        self.carry_over(|_| true);
+        for _ in 0..6 + self.rng.roll(12) {
+            self.step_repairs()?;
+            let is_in_home = self.rng.chance(70);
+            self.write_and_deliver(is_in_home)?;
+        }
+        self.settle(GC_ROUNDS)?;
+        self.check_homes()?;
+        if is_only_fence {
+            // Before the last switchover, which would cut it off.
+            self.settle_mesh()?;
+        }
+        self.check_homes()
+    }
+
+    fn write_and_deliver(&mut self, is_in_home: bool) -> Step {
+        self.check_homes()?;
+        self.now_ms += self.rng.roll(2) as u64;
+        match (0..CLUSTERS).find(|cluster| is_in_home && self.is_home(*cluster)) {
+            Some(home) => self.write_in(home)?,
+            None => self.write_somewhere()?,
+        }
+        self.deliver_some();
+        self.check_homes()
+    }
+
     /// Wipes a cluster, restores it from an older copy, or creates its namespace again. Its links
     /// stop, which a fence stands in for, and it later rejoins.
     pub(super) fn lose_state(&mut self) {
@@ -28,7 +137,7 @@ impl World {
         self.lose_state_of(cluster);
         for _ in 0..20 {
             self.deliver_some();
-            self.write_somewhere();
+            self.write_somewhere()?;
             self.check_homes()?;
         }
         self.settle_homes()
@@ -36,7 +145,9 @@ impl World {
 
     fn lose_state_of(&mut self, cluster: usize) {
         let lengths: Vec<usize> = self.clusters[cluster].iter().map(|it| it.log.len()).collect();
-        if self.has_closed_group(cluster) || !self.deliver_later_entry(cluster) {
+        // The log of a repaired group does not lead to its rows.
+        let is_repaired = self.homes().repaired.contains(&cluster);
+        if is_repaired || self.has_closed_group(cluster) || !self.deliver_later_entry(cluster) {
             return;
         }
         // The first entry is blank, and the second has the first incarnation's live set.
@@ -61,31 +172,6 @@ impl World {
         (homes.maps[cluster], homes.kept) = (None, None);
         homes.lost.push(lost);
         homes.forgetful.insert(cluster);
-    }
-
-    /// Repairs drop a key in one or two clusters of a settled mesh. The home moves and clients write
-    /// before the full syncs that refill them.
-    pub(super) fn lose_rows(&mut self) -> Step {
-        self.clusters.iter_mut().flatten().for_each(|it| it.lagging = it.state.clone());
-        for _ in 0..1 + self.rng.roll(2) {
-            let (cluster, key) = (self.rng.roll(CLUSTERS), KEYS[self.rng.roll(KEYS_USED)]);
-            self.log(|| format!("cluster {cluster} loses {key}"));
-            let at = self.place(cluster, key);
-            let clock = self.clock(at);
-            self.clusters[at.0][at.1].drop_slot(Slot::of(key.as_bytes()), clock, &mut self.rng);
-        }
-        for round in 0..60 {
-            if round == 20 {
-                self.switch_over();
-                self.publish_maps();
-            }
-            self.deliver_some();
-            self.write_somewhere();
-            self.check_homes()?;
-        }
-        self.full_sync_all()?;
-        self.settle(SETTLE_ROUNDS)?;
-        self.check_homes()
     }
 
     /// Lets every peer receive a new entry of each group of a cluster, so that all will notice its

@@ -1,11 +1,15 @@
 //! Histories of a home namespace in three clusters. To the usual faults they add switchovers,
 //! also concurrent and aborted ones, failovers, interrupted and repeated failbacks, and clusters
-//! that lose their state or some rows. Every client write adds a field of its own
-//! to a hash and reads the hash back. The invariants:
+//! that lose their state or some rows. Every client write adds a field of its own to a hash and
+//! reads the hash back. In the same entry it runs commands of any type on two other keys of that
+//! slot. The invariants:
 //! * `one_writer`: of the clusters that are not fenced, at most one accepts writes to a slot.
 //! * `no_lost_write`: a write sees every write that was acknowledged before it, and in the end all
 //!   clusters have them. Only a write that at some time was in fenced clusters alone may be lost,
 //!   and only by a failback or with its disk.
+//! * `equals_model`: before and after each write, and in the end in every cluster, those keys have
+//!   the values and expiries that one Redis has after the writes that were not lost (`values`).
+//! * `token_arrived`, `token_lost`: what a group answers to a write's token is true (`tokens`).
 //! * `cut_off_stays_out`: what a fenced home writes after another has opened reaches no other
 //!   cluster, nor does what a cluster writes after it has lost its state.
 //! * `last_copy_survives`: during its failback a cluster keeps every write that its peers have too.
@@ -13,11 +17,16 @@
 //! * `stuck`, `converge`: in the end one home is open, and all clusters show the same data.
 
 mod accidents;
+mod repairs;
+mod values;
+pub(super) mod workload;
 
 use super::commands::{self, KEYS};
+use super::tokens::Tokens;
 use super::world::{Broken, OFFSET_MAX_MS, Step, World, origin};
 use super::{SETTLE_ROUNDS, event_log};
-use flotilla_base::flaws::{self, Flaw};
+use bytes::Bytes;
+use flotilla_base::flaws::{self, Flaw, LaterFlaw};
 use flotilla_group::leader::Work;
 use flotilla_group::messages::backup::SplitGate;
 use flotilla_group::messages::exec::Outcome;
@@ -30,6 +39,7 @@ use flotilla_topology::ids::{NamespaceId, Origin};
 use flotilla_topology::slot::Slot;
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
+use values::Values;
 
 pub(super) const CLUSTERS: usize = 3;
 /// The keys in use. They lie in different groups wherever a cluster has several.
@@ -49,6 +59,12 @@ pub fn exposes(flaw: Flaw) -> bool {
             | Flaw::LostStateTrusted
             | Flaw::FailbackDeletesFirst
     )
+}
+
+/// Like [`exposes`].
+#[doc(hidden)]
+pub fn exposes_later(flaw: LaterFlaw) -> bool {
+    flaw == LaterFlaw::EarlyWatermarksDropped
 }
 
 /// What happened in a history.
@@ -120,12 +136,24 @@ pub(super) struct Homes {
     forgetful: BTreeSet<usize>,
     /// The cluster that fails back, and the writes that it must keep meanwhile.
     kept: Option<(usize, Vec<Write>)>,
+    /// The clusters in which a repair has dropped rows. Their links then ask for the refill.
+    repaired: BTreeSet<usize>,
+    /// Leaves out typed writes, long fences and repairs among faults, as the regression seeds need.
+    adds_fields_only: bool,
+    values: Values,
+    pub(super) tokens: Tokens,
     tally: Tally,
 }
 
 impl Write {
     fn field(self) -> String {
         format!("w{}", self.id)
+    }
+
+    /// The row of its field.
+    fn row(self) -> Bytes {
+        let key = self.key.as_bytes();
+        keys::element(Slot::of(key), key, Type::Hash, self.field().as_bytes())
     }
 }
 
@@ -134,11 +162,21 @@ fn broken<T>(invariant: &'static str, what: String) -> Step<T> {
 }
 
 impl World {
-    fn homes(&mut self) -> &mut Homes {
+    pub(super) fn homes(&mut self) -> &mut Homes {
         self.homes.as_mut().expect("this history has a home namespace")
     }
 
+    pub(super) fn has_typed_writes(&self) -> bool {
+        self.homes.as_ref().is_some_and(|homes| !homes.adds_fields_only)
+    }
+
     pub(super) fn home_history(&mut self) -> Step {
+        let mut mesh_pace = 0;
+        if self.has_typed_writes() {
+            self.homes().values = Values::new(&mut self.rng);
+            mesh_pace = self.rng.pick(&[0, 2, 6]);
+            self.maybe_start_cold();
+        }
         if self.rng.chance(70) {
             // Created with a home everywhere. Otherwise all clusters write until the first one.
             let home = Home { epoch: 1, cluster: origin(self.rng.roll(CLUSTERS)).cluster };
@@ -147,24 +185,36 @@ impl World {
             self.carry_over(|_| true);
         }
         let (switchovers, deliveries) = (self.rng.pick(&[5, 12, 40]), 1 + self.rng.roll(4));
-        let (least, spread) = if self.profile.splits { (120, 160) } else { (200, 500) };
+        let (least, spread) = match (self.profile.splits, self.has_typed_writes()) {
+            (true, _) => (120, 160),
+            (false, true) => (150, 350),
+            (false, false) => (200, 500),
+        };
         for _ in 0..least + self.rng.roll(spread) {
             self.step(false)?;
             (0..deliveries).for_each(|_| self.deliver_some());
-            let may_fence = self.profile.fences > 0 && !self.splits.delays_fences();
+            if self.has_typed_writes() {
+                self.advance_moves(mesh_pace);
+                self.maybe_collect()?;
+                self.step_repairs()?;
+            }
+            let may_fence = |world: &World| world.profile.fences > 0 && world.allows_fences();
             match self.rng.roll(1000) {
-                0..350 => self.write_somewhere(),
+                0..350 => self.write_somewhere()?,
                 350..600 => self.publish_map_to_some_group(),
-                600..606 if may_fence => self.fail_over(),
-                606..612 if may_fence => self.lose_state(),
+                600..606 if may_fence(self) => self.fail_over(),
+                606..612 if may_fence(self) => self.lose_state(),
                 612..630 => self.tell_home(),
-                630..640 if may_fence && self.profile.splits => self.lose_state(),
+                630..640 if may_fence(self) && self.profile.splits => self.lose_state(),
                 roll if roll >= 1000 - switchovers => self.switch_over(),
                 _ => {}
             }
             self.check_homes()?;
         }
         self.end_faults();
+        if self.has_typed_writes() && (self.profile.fences > 0 || self.rng.chance(40)) {
+            self.long_fence()?;
+        }
         self.settle_homes()?;
         if self.profile.splits && self.rng.chance(20) {
             self.lose_state_after_split()?;
@@ -173,6 +223,10 @@ impl World {
             self.lose_rows()?;
         }
         self.check_end()?;
+        self.check_field_indexes()?;
+        self.check_values()?;
+        self.check_tokens_settled()?;
+        self.note_compared_keys();
         match self.partial_syncs().flatten().next() {
             Some(row) => broken("changes_are_listed", format!("a full sync left out {row:?}")),
             None => Ok(()),
@@ -185,6 +239,8 @@ impl World {
         self.publish_maps();
         self.settle(SETTLE_ROUNDS)?;
         self.check_homes()?;
+        self.check_refilled()?;
+        self.check_values()?;
         self.check_succeeded()
     }
 
@@ -272,6 +328,12 @@ impl World {
         let due = marks.max().filter(|at_ms| *at_ms > discarded_ms);
         let home = peers().map(|row| row.statement.home).max();
         let is_running = rows(cluster).any(|at| self.local_row(at).rewinding);
+        if is_running && self.settled().into_iter().all(|peer| self.awaits_refill(peer)) {
+            // One has passed its holes on, and both wait for this cluster, which accepts neither as
+            // its source. Fenced again, it no longer counts for their refills.
+            self.begin_fence(cluster);
+            return true;
+        }
         let may_repeat = is_running && self.homes().tally.failbacks < REPEATS_MAX;
         let repeated = (may_repeat && self.rng.chance(10)).then_some(discarded_ms + 1);
         let Some((cut_off_ms, home)) = due.or(repeated).zip(home) else { return false };
@@ -295,8 +357,13 @@ impl World {
 
     // ---- clients ----
 
-    fn write_somewhere(&mut self) {
-        let (cluster, key) = (self.rng.roll(CLUSTERS), KEYS[self.rng.roll(KEYS_USED)]);
+    fn write_somewhere(&mut self) -> Step {
+        let cluster = self.rng.roll(CLUSTERS);
+        self.write_in(cluster)
+    }
+
+    fn write_in(&mut self, cluster: usize) -> Step {
+        let key = KEYS[self.rng.roll(KEYS_USED)];
         let at = self.place(cluster, key);
         let live = self.mesh.live();
         let open =
@@ -313,13 +380,18 @@ impl World {
             true => format!("DEL {key}"),
             false => format!("HSET {key} {} 1", write.field()),
         };
-        let commands = vec![commands::parse(&line), commands::parse(&format!("HKEYS {key}"))];
+        let typed = self.draw_typed(write, is_checked)?;
+        let mut lines = typed.as_ref().map_or(Vec::new(), |typed| typed.lines.clone());
+        lines.extend([line, format!("HKEYS {key}")]);
+        let commands = lines.iter().map(|line| commands::parse(line)).collect();
         let (answer, reply) = oneshot::channel();
         self.submit(at, Work::Exec { commands, answer });
-        self.log(|| format!("{at:?}: {line}"));
+        self.log(|| format!("{at:?}: {}", lines.join("; ")));
+        typed.map_or(Ok(()), |typed| self.record_typed(typed, is_checked))?;
         let rival = open.filter(|_| is_checked);
         self.homes().in_flight.push(InFlight { write, follows, rival, reply });
         self.maybe_commit(at);
+        Ok(())
     }
 
     fn take_replies(&mut self) -> Step {
@@ -327,7 +399,7 @@ impl World {
             match flight.reply.try_recv() {
                 Err(oneshot::error::TryRecvError::Empty) => self.homes().in_flight.push(flight),
                 Ok(outcomes) => {
-                    if let [Outcome::Done(Reply::Int(_)), Outcome::Done(seen)] = &outcomes[..] {
+                    if let [.., Outcome::Done(Reply::Int(_)), Outcome::Done(seen)] = &outcomes[..] {
                         self.acknowledge(&flight, seen)?;
                     }
                 }
@@ -358,12 +430,13 @@ impl World {
         homes.tally.handovers += usize::from(is_handover);
         homes.tally.cut_off += usize::from(write.cut_off);
         homes.acknowledged.push(write);
+        self.issue_token(self.place(write.cluster, write.key), write.key, write.row());
         Ok(())
     }
 
     // ---- checks ----
 
-    fn place(&self, cluster: usize, key: &str) -> (usize, usize) {
+    pub(super) fn place(&self, cluster: usize, key: &str) -> (usize, usize) {
         (cluster, self.group_of(cluster, Slot::of(key.as_bytes())))
     }
 
@@ -390,9 +463,8 @@ impl World {
     }
 
     fn stores(&self, cluster: usize, write: Write) -> bool {
-        let (at, key) = (self.place(cluster, write.key), write.key.as_bytes());
-        let row = keys::element(Slot::of(key), key, Type::Hash, write.field().as_bytes());
-        self.clusters[at.0][at.1].state.rows.contains_key(&row)
+        let at = self.place(cluster, write.key);
+        self.clusters[at.0][at.1].state.rows.contains_key(&write.row())
     }
 
     fn shows(&mut self, cluster: usize, write: Write) -> bool {
@@ -417,6 +489,7 @@ impl World {
             self.homes().kept = (self.mesh.moving() == Some(cluster)).then_some((cluster, kept));
         }
         if settled != self.homes().settled {
+            self.note_risks();
             let mut writes = std::mem::take(&mut self.homes().acknowledged);
             writes.iter_mut().for_each(|write| write.at_risk |= !self.is_held(*write));
             let leaked = writes.iter().copied().find(|it| it.cut_off && self.is_held(*it));
@@ -434,6 +507,7 @@ impl World {
         let rejoined: Vec<usize> = (0..CLUSTERS).filter(has_rejoined).collect();
         self.homes().forgetful.retain(|cluster| !rejoined.contains(cluster));
         self.take_replies()?;
+        self.check_tokens()?;
         for key in &KEYS[..KEYS_USED] {
             let live = self.mesh.live().into_iter();
             let open: Vec<usize> = live.filter(|cluster| self.is_open(*cluster, key)).collect();
@@ -505,7 +579,7 @@ mod tests {
     fn one_cluster_writes_at_a_time_and_no_write_is_lost() {
         let tallies = Mutex::new(Vec::new());
         let history = |seed| run(seed, None, None).map(|tally| tallies.lock().push(tally));
-        if let (_, Some((seed, broken))) = first_broken(1, SEEDS, history) {
+        if let (_, Some((seed, broken))) = first_broken(1, 140, history) {
             panic!("seed {seed}:\n{}\n{broken:?}", trace(seed, None).0.join("\n"));
         }
         let sum = |of: fn(&Tally) -> usize| tallies.lock().iter().map(of).sum::<usize>();
@@ -521,6 +595,7 @@ mod tests {
             let partial_syncs = [true, false].map(|compares_all| {
                 let mut world = World::with_homes(seed, false);
                 world.mesh.compares_all = compares_all;
+                world.homes().adds_fields_only = true;
                 assert!(world.home_history().is_ok(), "seed {seed}");
                 world.partial_syncs().count()
             });
@@ -542,6 +617,21 @@ mod tests {
         ] {
             let breaks = |seed| run(seed, Some(flaw), Some(invariant)).is_err();
             assert!((1..5 * SEEDS).any(breaks), "{flaw:?} does not break {invariant}");
+        }
+    }
+
+    #[test]
+    fn an_expiry_that_comes_back_and_a_token_refused_in_error_are_found() {
+        // Each search starts at a seed that is known to end it.
+        for (flaw, invariant, first) in [
+            (LaterFlaw::RemovedExpiryRejoins, "equals_model", 168),
+            (LaterFlaw::EarlyWatermarksDropped, "token_lost", 18),
+        ] {
+            let breaks =
+                |seed| flaws::with_later(flaw, || run(seed, None, Some(invariant)).map(drop));
+            let (_, found) = first_broken(first, 10 * SEEDS, breaks);
+            let (seed, _) = found.unwrap_or_else(|| panic!("{flaw:?} does not break {invariant}"));
+            assert_eq!(run(seed, None, None).map(drop), Ok(()), "seed {seed} without {flaw:?}");
         }
     }
 }

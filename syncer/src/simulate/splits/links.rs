@@ -64,10 +64,10 @@ impl World {
         self.log(|| format!("{at:?} split: succession of group {child} accepted: {is_taken}"));
     }
 
-    /// Queues the full syncs that a link needs, if it is a child's.
+    /// Queues the full syncs that a link needs, if it is a child's or its peer has lost rows.
     pub(in crate::simulate) fn request_fallback(&mut self, route: Route) {
         let (from, to) = ((route.from, route.group), route.to);
-        if self.clusters[from.0][from.1].is_child
+        if (self.clusters[from.0][from.1].is_child || self.awaits_refill(to))
             && !self.mesh.is_blocked(from.0, to)
             && !self.is_falling_back(from, to)
         {
@@ -82,14 +82,16 @@ impl World {
     }
 
     /// Advances one fallback full sync. A link continues once all its targets have had theirs.
-    pub(super) fn advance_fallbacks(&mut self) {
+    pub(in crate::simulate) fn advance_fallbacks(&mut self) {
         let mut fallbacks = std::mem::take(&mut self.splits.fallbacks);
         fallbacks.retain(|from, to| !self.mesh.is_blocked(from, to));
         let finished = self.advance_exchange(&mut fallbacks);
         self.splits.fallbacks = fallbacks;
         let Some((from, to)) = finished else { return };
         let [child, target] = [from, to].map(|at| self.clusters[at.0][at.1].context.group);
-        self.splits.tally.fallbacks += usize::from(self.splits.counted.insert((child, target)));
+        if self.clusters[from.0][from.1].is_child {
+            self.splits.tally.fallbacks += usize::from(self.splits.counted.insert((child, target)));
+        }
         if !self.is_falling_back(from, to.0) {
             for syncer in 0..self.profile.syncers {
                 let route = Route { from: from.0, group: from.1, syncer, to: to.0 };
@@ -111,7 +113,7 @@ impl World {
 
     /// Fences the chosen cluster once its peers have some of its children's cursors, but not all.
     pub(super) fn fence_between_children(&mut self) {
-        let is_possible = self.faults && self.mesh.is_calm();
+        let is_possible = self.faults && self.mesh.is_calm() && self.allows_fences();
         let Some(cluster) = self.splits.to_fence.take().filter(|_| is_possible) else { return };
         let pairs = self.pairs(&[cluster], &self.mesh.live());
         let reached = pairs.iter().filter(|pair| self.cursor_of(**pair).is_some()).count();
@@ -123,17 +125,30 @@ impl World {
         }
     }
 
+    /// A live cluster whose children have not reached all their peers yet.
+    pub(in crate::simulate) fn just_swapped(&self) -> Option<usize> {
+        let (from, _) = self.awaited_succession()?;
+        Some(from.0)
+    }
+
+    /// A child in a live cluster, and a group of a live peer that has no cursor of it.
+    fn awaited_succession(&self) -> Option<(At, At)> {
+        let (live, mut split) = (self.mesh.live(), self.mesh.live());
+        split.retain(|cluster| self.clusters[*cluster][0].is_child);
+        self.pairs(&split, &live).into_iter().find(|pair| self.cursor_of(*pair).is_none())
+    }
+
+    /// Starts the full syncs into a group's cluster again, after the group has lost rows.
+    pub(in crate::simulate) fn restart_fallbacks(&mut self, at: At) {
+        self.splits.fallbacks.retain(|_, to| to != at.0);
+        self.splits.tally.refills += usize::from(self.clusters[at.0][at.1].is_child);
+    }
+
     /// Checks that the children in live clusters have opened, and have reached their live peers.
     pub(in crate::simulate) fn check_succeeded(&self) -> Step {
-        let live = self.mesh.live();
-        for (from, to) in self.pairs(&live, &live) {
-            let source = &self.clusters[from.0][from.1];
-            if source.is_child && self.cursor_of((from, to)).is_none() {
-                let (gate, links) = (source.gate, self.links_text());
-                let what = format!("{to:?} has no cursor of {from:?}, which is {gate:?}: {links}");
-                return Err(Broken { invariant: "succeeded", what });
-            }
-        }
-        Ok(())
+        let Some((from, to)) = self.awaited_succession() else { return Ok(()) };
+        let (gate, links) = (self.clusters[from.0][from.1].gate, self.links_text());
+        let what = format!("{to:?} has no cursor of {from:?}, which is {gate:?}: {links}");
+        Err(Broken { invariant: "succeeded", what })
     }
 }

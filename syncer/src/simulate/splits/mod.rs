@@ -4,7 +4,8 @@
 //! Up to three splits run under the usual faults, in different clusters at once or in one cluster
 //! in turn. Pauses are abandoned, groups learn of each map at different times, and some swaps skip
 //! the drain, so that children need the fallback full sync. A cluster may be fenced between the
-//! first deliveries of its children and, with a home, be restored from before its swap.
+//! first deliveries of its children. With a home, it may also lose rows just then, or be restored
+//! from before its swap.
 //!
 //! All invariants of the other histories apply, and two more:
 //! * `split`: no group refuses a step of the copy.
@@ -18,7 +19,7 @@ mod swap;
 use super::group::SimGroup;
 use super::mesh::Exchange;
 use super::world::{Broken, Step, World};
-use super::{consumers, hyperloglogs, streams};
+use super::{any_write, consumers, hyperloglogs, streams};
 use flotilla_topology::api::SplitOrder;
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,9 @@ pub struct Tally {
     pub fences: usize,
     /// Restores of a copy from before a swap.
     pub restores: usize,
+    /// Children that lost rows while the faults went on, and were refilled over their links.
+    #[doc(hidden)]
+    pub refills: usize,
 }
 
 impl std::ops::AddAssign for Tally {
@@ -52,17 +56,18 @@ impl std::ops::AddAssign for Tally {
         self.abandoned += other.abandoned;
         self.fences += other.fences;
         self.restores += other.restores;
+        self.refills += other.refills;
     }
 }
 
 impl std::fmt::Display for Tally {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Tally { swaps, successions, fallbacks, abandoned, fences, restores } = self;
+        let Tally { swaps, successions, fallbacks, abandoned, fences, restores, refills } = self;
         write!(
             f,
             "{swaps} swaps, {successions} successions, {fallbacks} fallbacks, {abandoned} \
              abandoned pauses, {fences} fences between children, {restores} restores from before \
-             a swap"
+             a swap, {refills} refills of a child"
         )
     }
 }
@@ -84,7 +89,7 @@ pub(super) struct Splits {
     retired: BTreeMap<usize, Vec<Vec<SimGroup>>>,
     /// The cluster to fence once a part of its children have reached its peers.
     to_fence: Option<usize>,
-    /// The full syncs that the links of children have asked for.
+    /// The full syncs that links have asked for: those of children, and those to incomplete copies.
     fallbacks: Exchange,
     /// The pairs of a child and a receiving group that the tally includes.
     counted: BTreeSet<(GroupId, GroupId)>,
@@ -95,6 +100,11 @@ impl Splits {
     /// Whether no fence may begin yet.
     pub(super) fn delays_fences(&self) -> bool {
         self.swaps_first && self.tally.swaps == 0
+    }
+
+    /// Whether a split has begun and has not swapped.
+    pub(super) fn is_running(&self) -> bool {
+        !self.running.is_empty()
     }
 }
 
@@ -119,6 +129,8 @@ fn history(seed: u64, has_home: bool, only: Option<&str>, trace: bool) -> (World
         World::with_homes(seed, trace)
     } else if hyperloglogs::is_used_by(seed) && !has_consumers {
         World::with_hyperloglogs(seed, trace)
+    } else if any_write::is_used_by(seed) && !has_consumers {
+        World::with_any_write(seed, trace).unwrap_or_else(|| World::new(seed, trace))
     } else {
         World::new(seed, trace)
     };
@@ -165,7 +177,8 @@ mod tests {
 
     #[test]
     fn a_home_loses_no_write_across_splits() {
-        assert!(total(true).restores > 0);
+        let total = total(true);
+        assert!(total.restores > 0 && total.refills > 0, "too tame: {total}");
     }
 
     #[test]

@@ -109,6 +109,7 @@ impl World {
             || self.has_closed_group(cluster)
             || !self.settled().contains(&cluster)
             || self.is_home(cluster)
+            || self.has_incomplete_copy()
         {
             return Ok(());
         }
