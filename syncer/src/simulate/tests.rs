@@ -33,9 +33,8 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 
 #[test]
 fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
-    let breaks = |seed| run_only(seed, None, Some("equals_model")).is_err();
-    let flaw = flaws::LaterFlaw::RemovedExpiryRejoins;
-    assert!(flaws::with_later(flaw, || (1..SEEDS).any(breaks)));
+    let broken = flaws::with_later(flaws::LaterFlaw::RemovedExpiryRejoins, || run(576, None));
+    assert_eq!(broken.unwrap_err().invariant, "equals_model");
 }
 
 #[test]
