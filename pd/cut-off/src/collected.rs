@@ -2,7 +2,8 @@
 //!
 //! A value or an expiry that the survivor has, and that the returning cluster had and now lacks,
 //! was removed there. It may also have expired there, by an expiry that the survivor has replaced.
-//! The two logs tell these cases apart. Where they cannot, a record is `ambiguous` and not applied.
+//! Or it was lost, in a repair or by a third cluster that was restored before it had sent the write.
+//! The logs tell these cases apart. Where they cannot, a record is `ambiguous` and not applied.
 
 use super::compare::{Comparison, Part, named};
 use super::key::arguments;
@@ -41,11 +42,13 @@ impl Comparison<'_> {
             && !flaws::has_later(LaterFlaw::CollectedRemovalsUnsaved);
         let may_be_renewed = is_unseen || self.theirs.logged == Logged::Unknown;
         let first_stored = self.returning.stamps().filter(|it| self.is_cut_off(*it)).min();
+        let may_be_lost = may_have_any && !self.survivor.stamps().all(self.is_vouched);
         let parts = may_have_any.then(|| self.removed_parts()).into_iter().flatten();
         parts.map(move |(written, mut record)| {
             record["collected"] = true.into();
             let is_removal = record["op"] == "delete" || record["op"] == "remove";
-            if is_removal && may_be_renewed && self.ours.may_have_expired(written) {
+            if may_be_lost || (is_removal && may_be_renewed && self.ours.may_have_expired(written))
+            {
                 record["ambiguous"] = true.into();
             }
             // It must not undo a stored write. Without any, the last write in the log was a removal.

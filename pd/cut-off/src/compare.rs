@@ -24,6 +24,8 @@ pub(super) struct Comparison<'a> {
     pub(super) seen: &'a dyn Fn(Stamp) -> bool,
     /// Whether it certainly had a write, and has lost no row since.
     pub(super) had: &'a dyn Fn(Stamp) -> bool,
+    /// Whether the logs rule out that it lacks a write which it `had` for any reason but a client's.
+    pub(super) is_vouched: &'a dyn Fn(Stamp) -> bool,
     /// Of the returning cluster and of the survivor.
     pub(super) ours: Past,
     pub(super) theirs: Past,

@@ -86,6 +86,14 @@ impl Coverage<'_> {
         })
     }
 
+    /// Whether the cluster that made a write has told its cold starts, so that [`Coverage::had`]
+    /// can allow for them. An expiry that has passed has the cluster id 0.
+    pub(super) fn knows_history(&self, stamp: Stamp) -> bool {
+        let copies = [self.holder, self.other].map(|it| it.meta.origin.cluster);
+        let mut told = copies.into_iter().chain(self.thirds.iter().map(|it| it.origin.cluster));
+        stamp.cluster.0 == 0 || told.any(|cluster| cluster == stamp.cluster)
+    }
+
     /// Whether the holder still had a write of its own after its cold starts and rewinds.
     fn has_kept(&self, slot: Slot, stamp: Stamp) -> bool {
         let GroupState { meta, cold_starts, .. } = self.holder;

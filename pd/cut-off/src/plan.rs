@@ -21,7 +21,7 @@ pub(super) enum Reason {
     Outlived {
         is_changed: bool,
     },
-    /// It is unknown whether a client removed a value or an expiry, or the value merely expired.
+    /// It is unknown whether a client removed a value or an expiry, or it expired or was lost.
     Ambiguous,
     Unverifiable,
     Uncertain,

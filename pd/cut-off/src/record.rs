@@ -91,7 +91,7 @@ pub(super) struct Record {
     pub(super) unacknowledged: bool,
     /// It is a removal whose tombstone was collected, so its timestamp may be too early.
     pub(super) collected: bool,
-    /// It is unknown whether a client made this change or an expiry.
+    /// It is unknown whether a client made this change, or an expiry or a loss of rows.
     pub(super) ambiguous: bool,
     /// The survivor's log could not show whether the key was deleted there before the save.
     pub(super) unchecked: bool,

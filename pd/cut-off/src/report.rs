@@ -42,7 +42,7 @@ fn describe(reason: &Reason) -> (&'static str, String) {
             "its expiry has passed, but the key still exists, and may have changed since",
         ),
         Reason::Ambiguous => {
-            ("ambiguous", "one region lacks a value, which was either removed or has expired")
+            ("ambiguous", "one region lacks a value, which was removed, has expired or was lost")
         }
         Reason::Unverifiable => ("unverifiable", "it exists, and its records have no `base`"),
         Reason::Uncertain => ("uncertain", "an interrupted run may have applied it"),

@@ -266,6 +266,8 @@ impl<'a> Source<'a> {
         let continuity = Continuity::of(meta, &arrived.holder.meta, self.diverged.failed_over);
         let horizons =
             [had.contested(meta.forgotten_ms), arrived.contested(snapshot.meta.forgotten_ms)];
+        // A log that spans a repair or a rewind is not known, and either may have left rows out.
+        let has_log = self.written.as_ref().is_some_and(WrittenKeys::is_known);
         let names = keys.iter().map(|(slot, key)| (*slot, key));
         let (mut ours, mut theirs) = (self.rows.keys(names.clone()), snapshot.keys(names));
         for (slot, key) in keys {
@@ -281,6 +283,7 @@ impl<'a> Source<'a> {
                 arrived: &|stamp| arrived.had(*slot, stamp),
                 seen: &|stamp| had.had(*slot, stamp) && continuity.spans(stamp.hlc, written),
                 had: &|stamp| self.written.is_some() && had.had(*slot, stamp),
+                is_vouched: &|stamp| has_log && had.knows_history(stamp),
                 ours: past(&self.written, horizons[0]),
                 theirs: past(&owner.written, horizons[1]),
                 // What has expired by either cluster's clock was not removed.

@@ -88,7 +88,7 @@ fn home_in_west() -> (Demo, Redis) {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn the_removals_that_a_restored_survivor_has_lost_are_found_by_digests() {
+fn the_removals_that_a_restored_survivor_has_lost_are_named_but_not_applied() {
     let _machine = light();
     let (demo, _) = home_in_west();
     demo.moves_home(&["switchover", "--to", "east"]);
@@ -98,15 +98,17 @@ fn the_removals_that_a_restored_survivor_has_lost_are_found_by_digests() {
     east.becomes(&["DEL", "absent"], "0");
     assert_eq!(run(&mut east, REMOVALS), "1; 1; one; 1; 1; 1");
     demo.tombstones_are_collected();
-    let told = run(&mut east, READS);
     demo.ctl(&["kill", "east"]);
     demo.restore_west();
     demo.restart_west();
     demo.moves_home(&["failover", "--to", "west", "--force"]);
     demo.ctl(&["restart", "east"]);
     demo.status_says("failback --to east");
-    assert_eq!(apply(&demo, &recover(&demo), &[], 0)["applied"], 6);
-    ends_with(demo, READS, &told);
+    let named = skipped(&apply(&demo, &recover(&demo), &[], 8));
+    for key in ["session", "admins", "{jobs}todo", "account", "cart"] {
+        assert!(named.contains(&format!("{key} ambiguous")), "{named}");
+    }
+    ends_with(demo, "EXISTS session; LLEN {jobs}todo; LLEN {jobs}done", "1; 2; 0");
 }
 
 #[test]

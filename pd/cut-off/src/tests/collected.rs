@@ -78,6 +78,17 @@ fn no_removal_is_invented() {
 }
 
 #[test]
+fn a_removal_that_may_be_a_loss_is_named_and_not_applied() {
+    for (shared, cut_off) in
+        [("SET k v", "DEL k"), ("SADD k a b", "SREM k a"), ("SET k v PXAT 9000", "PERSIST k")]
+    {
+        let regions = Regions { is_vouched: false, ..collected(shared, cut_off) };
+        let decision = regions.decide(&regions.save(), None);
+        assert_eq!(decision, Decision::Skip(Reason::Ambiguous), "{cut_off}");
+    }
+}
+
+#[test]
 fn a_key_that_may_have_expired_before_a_renewal_is_kept() {
     let mut regions = Regions::new("SET k v PXAT 2500", "");
     (regions.home.wall_ms, regions.old.wall_ms) = (2200, 2900);

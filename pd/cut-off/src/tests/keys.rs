@@ -56,6 +56,7 @@ pub(super) struct Regions {
     pub(super) old: Solo,
     pub(super) home: Solo,
     pub(super) is_wiped: bool,
+    pub(super) is_vouched: bool,
     pub(super) ours: Past,
     pub(super) theirs: Past,
 }
@@ -63,7 +64,7 @@ pub(super) struct Regions {
 impl Regions {
     fn of(old: Solo, home: Solo) -> Regions {
         let past = Past { logged: Logged::Unread, horizon_ms: 0 };
-        Regions { old, home, is_wiped: false, ours: past, theirs: past }
+        Regions { old, home, is_wiped: false, is_vouched: true, ours: past, theirs: past }
     }
 
     /// The old home collects its garbage, and its log no longer reaches back.
@@ -91,6 +92,7 @@ impl Regions {
             arrived: &|stamp| stamp.hlc.ms() < CUT_MS,
             seen: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
             had: &|stamp| stamp.hlc.ms() < CUT_MS && !self.is_wiped,
+            is_vouched: &|_| self.is_vouched,
             ours: self.ours,
             theirs: self.theirs,
             now_ms: SAVE_MS,
