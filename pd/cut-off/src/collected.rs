@@ -15,20 +15,6 @@ use flotilla_model::{Element, Floor, Type, expiry_stamp};
 use flotilla_topology::stamp::Stamp;
 use serde_json::json;
 
-/// What one cluster knows of a key besides its rows.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Past {
-    pub(super) logged: Logged,
-    /// Up to when it has collected expiries that the other cluster may have replaced in time.
-    pub(super) horizon_ms: u64,
-}
-
-impl Past {
-    fn may_have_expired(self, written: Stamp) -> bool {
-        self.horizon_ms > written.hlc.ms()
-    }
-}
-
 impl Comparison<'_> {
     /// The last cut-off write in the returning cluster's log.
     pub(super) fn logged_write(&self) -> Option<Stamp> {

@@ -1,10 +1,9 @@
 //! Compares a key in the returning cluster with the survivor's, and writes the records of what the
 //! survivor never received. Rows hold state, so a value that was overwritten again has no record.
 
-use super::collected::Past;
 use super::key::{KeyRows, arguments};
 use super::record::{Base, amount_json, text};
-use super::written::Logged;
+use super::written::{Logged, Past};
 use bytes::Bytes;
 use flotilla_base::time::format_time;
 use flotilla_model::{Amount, Element, Register, Sum, Type};

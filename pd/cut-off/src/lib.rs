@@ -42,11 +42,13 @@ mod written;
 pub use acknowledged::Acknowledged;
 pub use apply::Options;
 pub use connections::Login;
+pub use new_file::Saved;
 pub use nodes::{Nodes, Relay};
 #[cfg(feature = "lab")]
 pub use record::fuzz_target;
 pub use run::Input;
-pub use save::{Diverged, Saved, save};
+pub use save::save;
+pub use source::Diverged;
 
 /// Takes the amount done, the total if it is known, and a detail.
 pub type Progress = dyn Fn(u64, Option<u64>, &str);

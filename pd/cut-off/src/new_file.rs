@@ -1,8 +1,8 @@
 //! Writes a cut-off file, which gets its name only when it is complete.
 
 use super::acknowledged::Acknowledged;
-use super::save::Saved;
 use super::unnamed;
+use serde::Serialize;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -13,6 +13,20 @@ const NAMES_MAX: usize = 1000;
 
 pub(super) fn cannot_write(path: &Path) -> String {
     format!("cannot write {}, so nothing is discarded", path.display())
+}
+
+/// A finished file.
+#[derive(Debug, Serialize)]
+pub struct Saved {
+    /// Its path.
+    pub file: String,
+    /// The number of its lines.
+    pub records: u64,
+    /// What clients were told about its writes.
+    pub acknowledged: Acknowledged,
+    /// What it may lack.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// A file that is removed unless it is finished.

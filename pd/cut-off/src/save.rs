@@ -1,55 +1,22 @@
 //! Asks the clusters which writes they have, and saves each group of the returning one to a new file.
 
-use super::acknowledged::{Acknowledged, unacknowledged_until};
+use super::acknowledged::unacknowledged_until;
 use super::coverage::{Coverage, GroupState};
-use super::new_file::{NewFile, cannot_write};
+use super::new_file::{NewFile, Saved, cannot_write};
 use super::nodes::Nodes;
-use super::source::{Doubt, Source};
+use super::source::{Diverged, Doubt, Source};
 use crate::Progress;
 use anyhow::Context;
 use flotilla_group::sync::rollback_detection::History;
-use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
+use flotilla_topology::api::GroupInfo;
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::LogId;
 use futures::future::join_all;
-use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::Path;
 
 /// The namespaces whose watermarks are fetched together, since each takes several round trips.
 const NAMESPACES_AT_ONCE: usize = 8;
-
-/// A finished file.
-#[derive(Debug, Serialize)]
-pub struct Saved {
-    /// Its path.
-    pub file: String,
-    /// The number of its lines.
-    pub records: u64,
-    /// What clients were told about its writes.
-    pub acknowledged: Acknowledged,
-    /// What it may lack.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub warnings: Vec<String>,
-}
-
-/// A namespace in which the returning cluster may have writes that the survivor lacks.
-pub struct Diverged<'a> {
-    /// Its name.
-    pub namespace: &'a str,
-    /// The assignment that has closed it in the returning cluster.
-    pub home: Home,
-    /// The cluster to compare with.
-    pub survivor: Nodes<'a>,
-    /// The other clusters with an intact copy.
-    pub thirds: Vec<Nodes<'a>>,
-    /// Whether a failover took the home from the returning cluster.
-    pub failed_over: bool,
-    /// Whether an earlier rewind has replaced some rows of the returning cluster, and not finished.
-    pub is_half_rewound: bool,
-    /// That failover, if it lost no acknowledged write as far as the PDs know.
-    pub lossless: Option<&'a LosslessTakeover>,
-}
 
 /// What the clusters that went on have of a namespace.
 struct Received<'a> {

@@ -5,16 +5,14 @@
 //! tombstones that the survivor lacks, the other keys that it wrote follow. Its log names them, or
 //! else a comparison of digests, as in a full sync.
 
-use super::collected::Past;
 use super::compare::Comparison;
 use super::continuity::Continuity;
 use super::coverage::Coverage;
 use super::key::row_stamps;
 use super::new_file::{NewFile, cannot_write};
-use super::nodes::{GroupSnapshot, Reader};
+use super::nodes::{GroupSnapshot, Nodes, Reader};
 use super::record;
-use super::save::Diverged;
-use super::written::{Logged, WrittenKeys};
+use super::written::{Logged, Past, WrittenKeys};
 use crate::Progress;
 use anyhow::Context;
 use bytes::Bytes;
@@ -22,7 +20,7 @@ use flotilla_base::clock::wall_ms;
 use flotilla_group::sync::full::changes::Query;
 use flotilla_model::Effect;
 use flotilla_model::full_state::RowRange;
-use flotilla_topology::api::GroupInfo;
+use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -32,6 +30,24 @@ use std::collections::BTreeSet;
 const BATCH_KEYS_MAX: usize = 2048;
 
 type Key = (Slot, Bytes);
+
+/// A namespace in which the returning cluster may have writes that the survivor lacks.
+pub struct Diverged<'a> {
+    /// Its name.
+    pub namespace: &'a str,
+    /// The assignment that has closed it in the returning cluster.
+    pub home: Home,
+    /// The cluster to compare with.
+    pub survivor: Nodes<'a>,
+    /// The other clusters with an intact copy.
+    pub thirds: Vec<Nodes<'a>>,
+    /// Whether a failover took the home from the returning cluster.
+    pub failed_over: bool,
+    /// Whether an earlier rewind has replaced some rows of the returning cluster, and not finished.
+    pub is_half_rewound: bool,
+    /// That failover, if it lost no acknowledged write as far as the PDs know.
+    pub lossless: Option<&'a LosslessTakeover>,
+}
 
 /// Why the records of a group may lack cut-off writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

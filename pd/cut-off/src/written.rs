@@ -35,6 +35,20 @@ impl Logged {
     }
 }
 
+/// What one cluster knows of a key besides its rows.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Past {
+    pub(super) logged: Logged,
+    /// Up to when it has collected expiries that the other cluster may have replaced in time.
+    pub(super) horizon_ms: u64,
+}
+
+impl Past {
+    pub(super) fn may_have_expired(self, written: Stamp) -> bool {
+        self.horizon_ms > written.hlc.ms()
+    }
+}
+
 /// The keys in a part of one group's log.
 #[derive(Default)]
 pub(super) struct WrittenKeys {

@@ -1,10 +1,9 @@
 //! Writes that no row shows any more, and saved expiries that have passed.
 
 use super::keys::{CHANGED, Regions, SAVE_MS, parsed, rows_of, run};
-use crate::collected::Past;
 use crate::links::Links;
 use crate::plan::{Decision, Reason};
-use crate::written::Logged;
+use crate::written::{Logged, Past};
 use flotilla_base::flaws::{self, LaterFlaw};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::{Hlc, Stamp};

@@ -1,14 +1,13 @@
 //! Saves and applies the key `k` with two in-memory groups.
 
 use super::uploads::FaultyHome;
-use crate::collected::Past;
 use crate::compare::Comparison;
 use crate::edits::TRANSACTION_COMMANDS_MAX;
 use crate::journal::{Entry, State};
 use crate::key::KeyRows;
 use crate::plan::{Decision, Reason, SavedKey};
 use crate::record::{Record, amount_json};
-use crate::written::Logged;
+use crate::written::{Logged, Past};
 use flotilla_group::testing::{Solo, command};
 use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
