@@ -1,7 +1,7 @@
 //! Chooses the next write to a pair of keys, as a pure function of the seed and the pair's state.
 //!
 //! Every value, element and long expiry is unique in its namespace, so that a wrong one shows where
-//! it came from, and `cut-off apply` links no keys by chance.
+//! it came from, and `cut-off apply` links no unrelated keys.
 
 use super::value::{Action, Contents, Expiry, Op, State, Type};
 use rand::Rng;
