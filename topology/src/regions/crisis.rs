@@ -318,6 +318,17 @@ impl Regions<'_> {
         let mut voters = self.facts[&best].absent_voters.iter();
         let voter = voters.find(|name| fenced.iter().all(|id| self.name(*id) != **name));
         let start = start.or(voter.cloned());
+        // The majority needs a lost cluster. With the old home back, no failover is needed.
+        let needs_lease = self.policy_at(best, namespace).is_some_and(|it| it.automatic);
+        let absent = fenced.iter().filter(|id| {
+            self.facts[&best].absent_voters.contains(&self.name(**id)) && !self.runs(**id)
+        });
+        if let Some(id) = absent.min_by_key(|id| **id != lost)
+            && needs_lease
+            && start.is_none()
+        {
+            return Steps::Do(Some(self.name(*id)), None);
+        }
         let named = fenced.iter().filter(|_| fenced.len() > 1).map(|id| self.name(*id));
         Steps::Do(start, Some(Action::Failover(self.name(best), named.collect())))
     }

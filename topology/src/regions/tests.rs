@@ -261,6 +261,25 @@ fn a_failover_is_advised_with_the_voter_that_it_needs_and_the_writes_that_it_cut
 }
 
 #[test]
+fn no_failover_is_advised_if_the_lost_clusters_are_the_majority() {
+    let [_, mut west] = healthy();
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    west.links[0].state = LinkState::Disconnected;
+    west.map.peers.push(PeerCluster {
+        id: ClusterId(3),
+        name: "north".into(),
+        ..Default::default()
+    });
+    west.links.push(LinkStatus::new(GROUP, ClusterId(3), LinkState::Disconnected));
+    west.facts.absent_voters = vec!["east".into(), "north".into()];
+    let advice = |west: &Status| Regions::of([west]).crises()[0].advice().to_owned();
+    assert!(advice(&west).contains("failover --to west"), "a manual home needs no lease");
+    let policy = crate::api::FailoverPolicy { automatic: true, ..Default::default() };
+    west.facts.failover.insert("jobs".into(), policy);
+    assert_eq!(advice(&west), "Bring `east` back.");
+}
+
+#[test]
 fn an_incomplete_home_awaits_its_refill_and_gives_way_only_if_it_has_nothing() {
     let [mut east, mut west] = healthy();
     let advises = |all: &[&Status], end: &str| {
