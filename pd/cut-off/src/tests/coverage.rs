@@ -95,6 +95,16 @@ fn a_wiped_survivor_has_those_of_its_own_writes_that_a_peer_gave_back() {
 }
 
 #[test]
+fn the_history_of_a_writer_that_is_away_is_unknown() {
+    let (west, north) = (group((2, 1, 99), &[], &[]), group((3, 1, 40), &[], &[]));
+    let knows = |thirds: &[History]| {
+        let coverage = Coverage { holder: &west, other: &north, thirds };
+        [1, 2, 3].map(|of| coverage.knows_history(watermark((of, 1, 10)).closed))
+    };
+    assert_eq!([knows(&[]), knows(&east(&[], &[]))], [[false, true, true], [true; 3]]);
+}
+
+#[test]
 fn only_a_fence_or_a_lost_history_lets_a_group_collect_what_a_peer_lacks() {
     let mut north = group((3, 1, 40), &[(2, 1, 35)], &[]);
     let may = |holder: &GroupState, incarnation, cold_start| {

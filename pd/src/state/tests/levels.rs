@@ -3,6 +3,7 @@
 use super::super::durable::FORMAT;
 use super::super::recover::recovered;
 use super::*;
+use flotilla_failover::messages::Gossip;
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerView};
 use flotilla_topology::ids::NamespaceId;
 
@@ -248,5 +249,19 @@ fn after_an_upgrade_the_operators_pause_or_resume_outlasts_any_configuration() {
             world.restart();
             assert_eq!(world.state.map().placement.paused, paused);
         }
+    }
+}
+
+#[test]
+fn only_a_witness_below_level_5_is_said_to_limit_automatic_homes() {
+    for (level, limits) in [(FormatLevel::FOUR, true), (FormatLevel::FIVE, false)] {
+        let (mut world, id) = (east(), ClusterId(9));
+        let settings = std::sync::Arc::make_mut(&mut world.state.settings);
+        settings.voters.witnesses.insert(id, "third".into());
+        let gossip = Gossip { level: Some(level), ..Gossip::default() };
+        std::sync::Arc::make_mut(&mut world.state.voter).hear(id, &gossip, 0);
+        let notices = world.level_notices();
+        assert!(notices.contains(&format!("`third` is at format level {level}: upgrade it")));
+        assert_eq!(notices.contains("refuse splits"), limits, "{notices}");
     }
 }
