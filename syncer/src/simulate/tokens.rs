@@ -1,13 +1,12 @@
 //! Tokens in the histories with a home. Each acknowledged write gets one, and the groups that are
 //! neither fenced nor rejoining answer it with the real rules.
-//! * `token_arrived`: a group that accepts a token has its write. The manual excepts an issuer that
-//!   has lost its state after a later rejoin.
+//! * `token_arrived`: a group that accepts a token has its write.
 //! * `token_lost`: a group refuses no token of a cluster that has been live since. Once it is
 //!   reconciled, it refuses that of a fenced cluster only if the write is absent, or reached no
 //!   survivor with all that the token covers. In the end no token is pending.
 //!
-//! A token may be refused although its write is there once its cluster has rejoined, and if the
-//! group knows the history of a fenced cluster only from the other survivors.
+//! A token may be refused although its write is there once its cluster has rejoined or was
+//! restored, and if the group knows the history of a fenced cluster only from the other survivors.
 
 use super::group::SimGroup;
 use super::homes::CLUSTERS;
@@ -19,7 +18,7 @@ use flotilla_group::messages::token::WriteMark;
 use flotilla_group::sync::{cursor, live_set, receipts, rollback_detection};
 use flotilla_model::view::{Overlay, View};
 use flotilla_model::{decode_element, keys};
-use flotilla_topology::ids::{Incarnation, Origin};
+use flotilla_topology::ids::Origin;
 use flotilla_topology::stamp::{Hlc, Stamp};
 
 const READABLE: &str = "rows of the simulation are readable";
@@ -127,11 +126,8 @@ impl World {
         let mut overlay = Overlay::new();
         let (view, clocks) = (View::new(rows, &mut overlay), (meta.own.hlc, meta.clock));
         let answer = receipts::answer(&view, context, clocks, &request, true).expect(READABLE);
-        // A copy from before a failback does not know which writes that failback has undone.
-        let later = Origin { incarnation: Incarnation(origin.incarnation.0 + 1), ..origin };
-        let may_forget = cluster == token.issuer && self.has_lost(later);
         let invariant = match answer {
-            Arrival::Arrived if !rows.contains_key(&token.row) && !may_forget => "token_arrived",
+            Arrival::Arrived if !rows.contains_key(&token.row) => "token_arrived",
             Arrival::Lost if self.must_not_refuse(token, at) => "token_lost",
             _ => return Ok(answer),
         };
@@ -147,7 +143,8 @@ impl World {
         // Children vouch for their parent by its history id, which every real group has.
         let is_current =
             self.clusters[token.issuer].iter().any(|it| it.context.group == token.mark.group);
-        if !is_same(token.issuer) || (!is_current && token.mark.history == Hlc::ZERO) {
+        let has_ended = !is_same(token.issuer) || self.has_lost(token.origins[token.issuer]);
+        if has_ended || (!is_current && token.mark.history == Hlc::ZERO) {
             return false;
         }
         let (settled, group) = (self.settled(), &self.clusters[at.0][at.1]);

@@ -109,6 +109,17 @@ impl LiveSet {
         removed || self.fenced.contains(&cluster)
     }
 
+    /// Whether a cluster is fenced, or has not sent its state of all `slots` since it was.
+    pub(crate) fn is_away(&self, cluster: ClusterId, cursors: &Cursors, slots: SlotRange) -> bool {
+        let newest = cursors.keys().map(|(origin, _)| *origin).rfind(|it| it.cluster == cluster);
+        let is_back = |last: &Incarnation| {
+            newest.is_some_and(|origin| {
+                origin.incarnation > *last && cursor::sources_of(cursors, origin, slots).is_some()
+            })
+        };
+        self.fenced.contains(&cluster) || !self.barred.get(&cluster).is_none_or(is_back)
+    }
+
     /// The fenced clusters, each with its last known incarnation.
     pub fn barred_now(&self) -> Vec<(ClusterId, Incarnation)> {
         let incarnation = |cluster| self.barred.get(cluster).copied().unwrap_or_default();

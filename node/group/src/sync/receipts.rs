@@ -305,7 +305,8 @@ fn quick_arrival(
         if split.gate == SplitGate::Staged || (split.gate != SplitGate::Open && !is_ours) {
             return Ok(Arrival::Pending);
         }
-        let is_kept = origin < context.origin && home::rewind::has_kept(view, mark.written)?;
+        let is_kept = origin < context.origin
+            && home::rewind::has_kept(view, origin.incarnation, mark.written)?;
         return match is_ours && (origin == context.origin || is_kept) {
             true => own_arrival(view, own, mark),
             false => Ok(Arrival::Lost),

@@ -31,25 +31,7 @@ impl World {
 
     /// Whether a further fence may begin. During a refill it could cut off the last whole copy.
     pub(in crate::simulate) fn allows_fences(&self) -> bool {
-        !self.splits.delays_fences() && !self.has_incomplete_copy() && !self.awaits_first_tick()
-    }
-
-    /// Whether a peer knows a group that is not vetted only from a snapshot without a watermark. It
-    /// could not vet that group in a rejoin. A live link ends this state with its next tick.
-    fn awaits_first_tick(&self) -> bool {
-        let is_unvetted =
-            |at: &(usize, usize)| self.home_row(*at).is_some_and(|it| it.discarded_ms == 0);
-        self.has_typed_writes()
-            && self.groups().into_iter().filter(is_unvetted).any(|at| {
-                let context = &self.clusters[at.0][at.1].context;
-                self.clusters.iter().flatten().any(|peer| {
-                    let cursors =
-                        cursor::read_all(&peer.state.rows).expect("rows in memory can be read");
-                    cursors
-                        .get(&(context.origin, context.group))
-                        .is_some_and(|it| it.closed.hlc.0 == 0)
-                })
-            })
+        !self.splits.delays_fences() && !self.has_incomplete_copy()
     }
 
     /// Takes further steps of the current fence or rejoin, if there is one.

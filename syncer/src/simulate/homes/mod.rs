@@ -328,12 +328,6 @@ impl World {
         let due = marks.max().filter(|at_ms| *at_ms > discarded_ms);
         let home = peers().map(|row| row.statement.home).max();
         let is_running = rows(cluster).any(|at| self.local_row(at).rewinding);
-        if is_running && self.settled().into_iter().all(|peer| self.awaits_refill(peer)) {
-            // One has passed its holes on, and both wait for this cluster, which accepts neither as
-            // its source. Fenced again, it no longer counts for their refills.
-            self.begin_fence(cluster);
-            return true;
-        }
         let may_repeat = is_running && self.homes().tally.failbacks < REPEATS_MAX;
         let repeated = (may_repeat && self.rng.chance(10)).then_some(discarded_ms + 1);
         let Some((cut_off_ms, home)) = due.or(repeated).zip(home) else { return false };

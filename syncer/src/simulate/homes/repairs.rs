@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Whether a cluster is incomplete after a repair, in itself or in a peer.
-    pub(in crate::simulate) fn awaits_refill(&self, cluster: usize) -> bool {
+    fn awaits_refill(&self, cluster: usize) -> bool {
         self.homes.as_ref().is_some_and(|homes| !homes.repaired.is_empty())
             && self.clusters[cluster].iter().any(is_incomplete)
     }

@@ -64,10 +64,10 @@ impl World {
         self.log(|| format!("{at:?} split: succession of group {child} accepted: {is_taken}"));
     }
 
-    /// Queues the full syncs that a link needs, if it is a child's or its peer has lost rows.
+    /// Queues the full syncs that a link needs, if it is a child's or some cluster has lost rows.
     pub(in crate::simulate) fn request_fallback(&mut self, route: Route) {
         let (from, to) = ((route.from, route.group), route.to);
-        if (self.clusters[from.0][from.1].is_child || self.awaits_refill(to))
+        if (self.clusters[from.0][from.1].is_child || self.has_incomplete_copy())
             && !self.mesh.is_blocked(from.0, to)
             && !self.is_falling_back(from, to)
         {

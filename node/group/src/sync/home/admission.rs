@@ -4,6 +4,7 @@ use super::{HomeRow, LocalRow, Moment, Statement, VETTED_MS, has_rows, rewind, s
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, SourceGroup};
 use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::incarnation;
 use crate::sync::rollback_detection::{self, record::Record};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
@@ -94,7 +95,7 @@ pub(crate) fn open_full_sync(
         }
     }
     if local.rewinding {
-        rewind::accept(view, context, cut)?;
+        rewind::accept(view, context, moment, cut)?;
     }
     Ok(None)
 }
@@ -118,12 +119,18 @@ fn vet(
     settle_inheriting(view, context, moment, Some(&theirs.statement), &theirs.cut_off)?;
     let shared = cut.watermarks_of(context.origin.cluster);
     let shared = shared.filter(|heard| heard.slots.intersects(&context.slots));
-    let heard = shared.map(|heard| heard.closed.hlc).max().filter(|hlc| hlc.0 != 0);
+    let known = shared.map(|heard| heard.closed.hlc).max();
+    let heard = known.filter(|hlc| hlc.0 != 0);
     let (local, record) = (LocalRow::read(view)?, Record::read(view)?);
     let gaps = record.iter().flat_map(|record| &record.gaps);
     let mut untrusted = gaps.filter(|gap| gap.before > local.trusted_at);
     let is_checked = moment.level >= FormatLevel::THREE && !flaws::has(Flaw::LostStateTrusted);
-    if is_checked && heard.is_some_and(|hlc| untrusted.any(|gap| gap.contains(hlc))) {
+    // A peer that fenced the group before its first tick has no watermark by which to vet it.
+    let is_unknown = known == Some(Hlc::ZERO)
+        && ours.is_some_and(|ours| ours.discarded_ms < VETTED_MS)
+        && incarnation::needs_full_sync(view, cut.origin.cluster)?;
+    let has_lost = heard.is_some_and(|hlc| untrusted.any(|gap| gap.contains(hlc)));
+    if is_checked && (has_lost || is_unknown) {
         if has_keys {
             cut_off(view, moment)?;
             return Ok(false);
@@ -132,8 +139,8 @@ fn vet(
     }
     let clean_ms = match (is_marked, heard) {
         (true, _) => mark_ms.max(moment.now.ms()),
-        (false, Some(_)) => VETTED_MS,
-        (false, None) => 0,
+        (false, None) if !is_unknown => 0,
+        (false, _) => VETTED_MS,
     };
     record_clean(view, clean_ms)?;
     Ok(true)

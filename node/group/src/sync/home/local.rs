@@ -6,7 +6,7 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_failover::policy::Guard;
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
 use std::io;
@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 const VERSION_CLOSED: u8 = 2;
 /// Like [`VERSION_CLOSED`], with `is_handed_over` set.
 const VERSION_HANDED_OVER: u8 = 3;
-/// Of a row with `has_accepted_loss`, which ends with `closed_at` and `is_handed_over`.
+/// Of a row that ends with `closed_at` and all later fields.
 const VERSION_LOSS: u8 = 4;
 /// The way to wait of a guard with `--alone-after`, whose value follows. Needs format level 5.
 const WAITS_FOR_A_TIME: u8 = 3;
@@ -49,6 +49,9 @@ pub struct LocalRow {
     /// The group went on without rows that it had lost, and a fenced cluster may still have them.
     /// That cluster must not take them for deleted. Needs format level 6.
     pub has_accepted_loss: bool,
+    /// The group was restored from an older copy, and so cannot tell which of its writes from before
+    /// this incarnation a failback has undone. 0 if it can. Needs format level 6.
+    pub remembers_from: Incarnation,
 }
 
 pub(super) fn put_guard(out: &mut Encoder, guard: &Guard) {
@@ -83,7 +86,7 @@ impl LocalRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         let version = match (self.is_handed_over, self.closed_at != Hlc::ZERO) {
-            _ if self.has_accepted_loss => VERSION_LOSS,
+            _ if self.has_accepted_loss || self.remembers_from.0 > 0 => VERSION_LOSS,
             (true, _) => VERSION_HANDED_OVER,
             (false, true) => VERSION_CLOSED,
             (false, false) => VERSION,
@@ -104,6 +107,8 @@ impl LocalRow {
         }
         if version == VERSION_LOSS {
             out.put_bool(self.is_handed_over);
+            out.put_bool(self.has_accepted_loss);
+            out.put_varint(self.remembers_from.0.into());
         }
         out.seal(0);
         out.into_bytes()
@@ -128,7 +133,8 @@ impl LocalRow {
                 VERSION_LOSS => from.bool()?,
                 _ => version == VERSION_HANDED_OVER,
             },
-            has_accepted_loss: version == VERSION_LOSS,
+            has_accepted_loss: version == VERSION_LOSS && from.bool()?,
+            remembers_from: Incarnation(if version == VERSION_LOSS { from.varint32()? } else { 0 }),
         };
         from.finish()?;
         Ok(row)
@@ -167,6 +173,7 @@ mod tests {
             closed_at: Hlc::ZERO,
             is_handed_over: false,
             has_accepted_loss: false,
+            remembers_from: Incarnation(0),
             guard: Guard {
                 version: 7,
                 automatic: true,
@@ -200,9 +207,10 @@ mod tests {
         assert_eq!(handed_over.encode()[0], 3);
         assert_eq!(LocalRow::decode(&handed_over.encode()).unwrap(), handed_over);
 
-        let lossy = LocalRow { has_accepted_loss: true, ..handed_over };
+        let lossy =
+            LocalRow { has_accepted_loss: true, remembers_from: Incarnation(3), ..handed_over };
         let bytes = lossy.encode();
-        assert!(bytes[0] == 4 && unseal(&bytes).unwrap().ends_with(&[0, 6, 1]));
+        assert!(bytes[0] == 4 && unseal(&bytes).unwrap().ends_with(&[0, 6, 1, 1, 3]));
         assert_eq!(LocalRow::decode(&bytes).unwrap(), lossy);
     }
 }

@@ -75,8 +75,8 @@ const VETTED_MS: u64 = 1;
 /// The time of an entry, and the format levels that it may use.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
-    now: Hlc,
-    level: FormatLevel,
+    pub(crate) now: Hlc,
+    pub(crate) level: FormatLevel,
     shipped_level: FormatLevel,
 }
 
@@ -171,10 +171,9 @@ impl Peers {
 
     /// Whether the state of a formerly fenced cluster has been accepted in all our slots.
     fn is_back(&self, cluster: ClusterId) -> bool {
-        let barred = self.set.barred.get(&cluster);
-        let is_new = |origin: Origin| barred.is_some_and(|last| origin.incarnation > *last);
         self.set.live.contains(&cluster)
-            && self.sources(cluster).is_some_and(|(origin, _)| is_new(origin))
+            && self.set.barred.contains_key(&cluster)
+            && !self.set.is_away(cluster, &self.cursors, self.slots)
     }
 }
 
@@ -287,10 +286,13 @@ fn settle_inheriting(
         if may_open && moment.level >= FormatLevel::FIVE {
             local.is_handed_over |= peers.confirms_home(row.statement.home.cluster, own.cluster);
         }
+        let is_apart = |row: &HomeRow| !row.cut_off.is_empty() || !row.judged.is_empty();
+        let was_apart = is_apart(&row);
         if row.follow(may_open, &peers, own, moment.now.ms()) {
             local.trusted_at = moment.now;
         }
-        if may_open && row.cut_off.is_empty() && row.judged.is_empty() {
+        // A cluster that returns drops the lost rows too.
+        if was_apart && !is_apart(&row) {
             local.has_accepted_loss = false;
         }
     }

@@ -11,6 +11,7 @@ use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{self, IncarnationState};
 use crate::sync::live_set::{self, LiveSet};
+use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{GAPS_MAX, Gap};
 use crate::sync::{receipts, succession};
 use flotilla_base::flaws::{self, Flaw};
@@ -42,14 +43,14 @@ pub(crate) fn begin(
         row.discarded_by = context.stamp(moment.now);
     }
     if moment.level >= FormatLevel::THREE {
-        let LocalRow { mut undone, guard, .. } = LocalRow::read(view)?;
+        let LocalRow { mut undone, guard, remembers_from, .. } = LocalRow::read(view)?;
         if undone.len() == GAPS_MAX {
             let oldest = undone.remove(0);
             undone[0].after = undone[0].after.min(oldest.after);
         }
         undone.push(Gap { after: moment.now, before: moment.now });
-        LocalRow { trusted_at: moment.now, rewinding: true, undone, guard, ..LocalRow::default() }
-            .write(view);
+        let kept = LocalRow { undone, guard, remembers_from, ..LocalRow::default() };
+        LocalRow { trusted_at: moment.now, rewinding: true, ..kept }.write(view);
     }
     delete_kinds(view, [keys::MERGE, keys::LEVELLED, keys::LEVELS])?;
     void_statements(view)?;
@@ -133,6 +134,7 @@ pub(super) fn refusal(
 pub(super) fn accept(
     view: &mut View<'_>,
     context: &GroupContext,
+    moment: Moment,
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
     let watermark = |is_wanted: &dyn Fn(&&SourceWatermark) -> bool| {
@@ -152,6 +154,13 @@ pub(super) fn accept(
         watermark(&|it| it.origin.cluster == context.origin.cluster && own.contains(&it.group));
     if let Some(undone) = local.undone.last_mut() {
         undone.after = undone.after.min(kept.hlc);
+    }
+    if moment.level >= FormatLevel::SIX {
+        let gaps = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+        let heard = cut.watermarks_of(context.origin.cluster);
+        let lost = heard.filter(|it| gaps.iter().any(|gap| gap.contains(it.closed.hlc)));
+        let incarnations = lost.map(|it| it.origin.incarnation);
+        local.remembers_from = incarnations.fold(local.remembers_from, Incarnation::max);
     }
     local.write(view);
     Ok(())
@@ -231,11 +240,12 @@ pub(super) fn follow(
 }
 
 /// Whether a write of an earlier incarnation of this group is known to have survived all rewinds.
-pub(crate) fn has_kept(view: &View<'_>, written: Hlc) -> io::Result<bool> {
+pub(crate) fn has_kept(view: &View<'_>, of: Incarnation, written: Hlc) -> io::Result<bool> {
     let (Some(row), local) = (HomeRow::read(view)?, LocalRow::read(view)?) else {
         return Ok(false);
     };
     Ok(written >= row.discarded_by.hlc
+        && of >= local.remembers_from
         && !local.rewinding
         && !local.undone.iter().any(|undone| undone.contains(written)))
 }

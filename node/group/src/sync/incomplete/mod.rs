@@ -10,12 +10,13 @@
 //! 3. answers a peer's log with a request for a full sync. It waits with that until the peer has
 //!    the group's own last write, which may survive only in the log that is still being shipped.
 //!
-//! The mark ends with a full sync from the open home, or from every live peer. It also ends when
-//! the last peer is removed, or an operator accepts the loss. A fence does not end it.
+//! The mark ends with a full sync from the open home, or from every live peer that is not cut off.
+//! It also ends when the last peer is removed, or an operator accepts the loss. A fence does not
+//! end it.
 
 mod record;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use record::{LossNote, Mark};
 
@@ -172,14 +173,16 @@ pub(crate) fn settle(view: &mut View<'_>) -> io::Result<bool> {
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
     let Some(set) = LiveSet::read(view)? else { return Ok(true) };
     // Only a namespace with a home must exist in every cluster.
-    let (has_home, cursors) = (HomeRow::read(view)?.is_some(), cursor::read_view(view)?);
+    let (home, cursors) = (HomeRow::read(view)?, cursor::read_view(view)?);
     let shares = |peer: &&ClusterId| {
-        has_home || cursors.is_empty() || cursors.keys().any(|(it, _)| it.cluster == **peer)
+        home.is_some() || cursors.is_empty() || cursors.keys().any(|(it, _)| it.cluster == **peer)
     };
-    let mut sources = set.live.iter().filter(shares).peekable();
+    // Such a peer has nothing to give: it waits for a whole copy, to which it is rewound.
+    let is_cut_off = |peer: &&ClusterId| home.iter().any(|row| row.cut_off.contains_key(peer));
+    let mut sources = set.live.iter().filter(|it| shares(it) && !is_cut_off(it)).peekable();
     let is_whole = match sources.peek() {
         Some(_) => sources.all(|peer| mark.is_refilled_by(*peer)),
-        None => !set.fenced.iter().any(|peer| shares(&peer)),
+        None => !set.live.iter().chain(&set.fenced).any(|peer| shares(&peer)),
     };
     if is_whole {
         clear(view);

@@ -43,7 +43,7 @@ fn is_incomplete(solo: &Solo) -> bool {
 }
 
 /// The snapshot of a peer that has the group's writes up to `heard`.
-fn snapshot(peer: u8, heard: Hlc) -> SyncSnapshotMeta {
+pub(crate) fn snapshot(peer: u8, heard: Hlc) -> SyncSnapshotMeta {
     SyncSnapshotMeta {
         origin: Origin { cluster: ClusterId(peer), ..HOME },
         group: GROUP,
@@ -55,7 +55,7 @@ fn snapshot(peer: u8, heard: Hlc) -> SyncSnapshotMeta {
     }
 }
 
-fn full_sync(solo: &mut Solo, cut: SyncSnapshotMeta, meanwhile: impl FnOnce(&mut Solo)) {
+pub(crate) fn full_sync(solo: &mut Solo, cut: SyncSnapshotMeta, meanwhile: impl FnOnce(&mut Solo)) {
     let send = |solo: &mut Solo, step| {
         let request = StateRequest { target: GROUP, id: 1, step };
         solo.submit(Work::State { request, answer: oneshot::channel().0 });
@@ -151,6 +151,29 @@ fn an_accepted_loss_is_remembered_while_a_fenced_cluster_may_have_the_rows() {
         assert_eq!(solo.line("SET k v"), "+OK");
         assert_eq!(LocalRow::decode(&solo.rows[&row]).unwrap().has_accepted_loss, has_lost);
     }
+}
+
+#[test]
+fn an_accepted_loss_is_remembered_although_no_cluster_is_fenced_yet() {
+    let mut solo = with_home(1);
+    lose(&mut solo, &[HOLE]);
+    notify(&mut solo, Notice::AcceptLoss);
+    assert_eq!(solo.line("SET k v"), "+OK");
+    let local = LocalRow::decode(&solo.rows[&keys::single(keys::HOME_LOCAL)]);
+    assert!(local.unwrap().has_accepted_loss);
+}
+
+#[test]
+fn a_refill_does_not_wait_for_a_peer_that_needs_a_rewind() {
+    let mut solo = with_home(3);
+    solo.set_peers(2, &[2], &[3]);
+    solo.assign(2, 1);
+    solo.hear(2, &Statement { home: Home { epoch: 2, ..statement(1).home }, ..statement(1) });
+    solo.set_peers(3, &[2, 3], &[]);
+    lose(&mut solo, &[HOLE]);
+    let position = flotilla_topology::ids::LogId { term: 1, index: 9 };
+    full_sync(&mut solo, SyncSnapshotMeta { position, ..snapshot(2, WRITTEN) }, |_| ());
+    assert!(!is_incomplete(&solo));
 }
 
 #[test]

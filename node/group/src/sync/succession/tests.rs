@@ -15,6 +15,7 @@ use crate::sync::home::{self, HomeRow, LocalRow, rewind};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::Gap;
+use crate::sync::rollback_detection::record::Record;
 use crate::sync::{receipts, reconcile};
 use crate::testing::{GROUP, HOME, Solo};
 use flotilla_model::entry::SequenceGuard;
@@ -289,8 +290,43 @@ fn a_rewind_keeps_what_the_source_has_of_an_ancestor() {
     cut.heard.push(SourceWatermark { origin: HOME, group, slots: SlotRange::ALL, closed });
     assert_eq!(step(&mut solo, StateStep::Open(cut)), Answer::Done(ImportResult::Covers));
     step(&mut solo, StateStep::Close { origin: WEST, group: GROUP });
-    let kept = [50, 60].map(|time| in_view(&mut solo, |view| rewind::has_kept(view, Hlc(time))));
+    let has_kept = |view: &View<'_>, time| rewind::has_kept(view, HOME.incarnation, Hlc(time));
+    let kept = [50, 60].map(|time| in_view(&mut solo, |view| has_kept(view, time)));
     assert_eq!(kept, [true, false]);
+}
+
+#[test]
+fn a_group_that_was_restored_from_before_a_failback_vouches_for_no_earlier_incarnation() {
+    let (mut solo, gaps) = (Solo::new(true), vec![Gap { after: Hlc(55), before: Hlc(85) }]);
+    let record = Record { gaps, ..Record::renewed(None, HOME.incarnation, Hlc(85)) };
+    solo.rows.insert(keys::single(keys::HISTORY), record.encode());
+    let mut cut = begin_rewind(&mut solo, HISTORY);
+    for (incarnation, time) in [(1, 40), (2, 70)] {
+        let origin = Origin { incarnation: Incarnation(incarnation), ..HOME };
+        let closed = CONTEXT.stamp(Hlc(time));
+        cut.heard.push(SourceWatermark { origin, group: GROUP, slots: SlotRange::ALL, closed });
+    }
+    assert_eq!(step(&mut solo, StateStep::Open(cut)), Answer::Done(ImportResult::Covers));
+    step(&mut solo, StateStep::Close { origin: WEST, group: GROUP });
+    let has_kept = |view: &View<'_>, of| rewind::has_kept(view, Incarnation(of), Hlc(50));
+    assert_eq!([1, 2].map(|of| in_view(&mut solo, |view| has_kept(view, of))), [false, true]);
+}
+
+#[test]
+fn a_standby_that_was_fenced_before_its_first_tick_is_cut_off_by_its_rejoin() {
+    for is_rejoining in [false, true] {
+        let mut solo = Solo::new(true);
+        solo.line("SET k v");
+        let owed = is_rejoining.then(|| (WEST.cluster, vec![SlotRange::ALL]));
+        let state = IncarnationState { life: HOME.incarnation, owed: owed.into_iter().collect() };
+        solo.rows.insert(keys::single(keys::LIFE), state.encode());
+        solo.rows.insert(keys::single(keys::HOME), home_row().encode());
+        let (slots, closed) = (SlotRange::ALL, Stamp::ZERO);
+        let heard = vec![SourceWatermark { origin: HOME, group: GROUP, slots, closed }];
+        let home = Some(Box::new(home_row()));
+        step(&mut solo, StateStep::Open(SyncSnapshotMeta { heard, home, ..snapshot(1, 10, 80) }));
+        assert_eq!(in_view(&mut solo, |view| LocalRow::read(view)).is_cut_off(), is_rejoining);
+    }
 }
 
 #[test]
