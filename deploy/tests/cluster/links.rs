@@ -8,6 +8,7 @@ mod definitions;
 mod fenced_rejoin;
 mod full_state;
 mod link_ops;
+mod lost_history;
 mod recipes;
 mod regions;
 mod rejoin;

@@ -1,7 +1,7 @@
 //! Cut-off writes, and later changes of their keys, whose tombstones were collected.
 
 use super::cut_off::{apply, skipped};
-use crate::harness::{Demo, Redis, ensure, eventually, flotilla, light, output_text, run};
+use crate::harness::{Demo, Redis, eventually, light, run};
 use std::path::PathBuf;
 
 const DATA: &str = "SET session s; SADD admins ann bob; RPUSH {jobs}todo one two; \
@@ -11,21 +11,10 @@ const REMOVALS: &str = "DEL session; SREM admins bob; LMOVE {jobs}todo {jobs}don
 const READS: &str = "EXISTS session; SMEMBERS admins; LRANGE {jobs}todo 0 -1; \
     LRANGE {jobs}done 0 -1; TTL account; HTTL cart FIELDS 2 a b; GET kept";
 
-/// Waits until a cluster has no deleted or expired row left.
-fn await_collection(demo: &Demo, cluster: &str) {
-    let (mut state, file) = (demo.read_state(), demo.file("one-cluster.json"));
-    state["clusters"] = vec![demo.cluster(cluster)].into();
-    std::fs::write(&file, state.to_string()).unwrap();
-    eventually(&format!("{cluster} collects its tombstones"), || {
-        let census = flotilla(&["census", "--state", file.to_str().unwrap()]);
-        ensure(census.status.success(), output_text(&census))
-    });
-}
-
 /// Makes the removals, and returns what clients read afterwards.
 fn remove(demo: &Demo, west: &mut Redis) -> String {
     assert_eq!(run(west, REMOVALS), "1; 1; one; 1; 1; 1");
-    await_collection(demo, "west");
+    demo.has_collected("west");
     run(west, READS)
 }
 
@@ -124,7 +113,7 @@ fn collected_deletes_in_the_new_home_stand_and_a_passed_expiry_is_reported() {
     demo.moves_home(&["failover", "--to", "east", "--force"]);
     let mut east = demo.redis("east", 0);
     east.becomes(&["DEL", "session"], "1");
-    await_collection(&demo, "east");
+    demo.has_collected("east");
     demo.ctl(&["restart", "west"]);
     demo.status_says("failback --to west");
     let file = recover(&demo);

@@ -1,6 +1,6 @@
 //! Reads a demo's status, and waits for it to change.
 
-use super::{Demo, TIMEOUT, ensure, eventually, http_get, http_get_within, output_text};
+use super::{Demo, TIMEOUT, ensure, eventually, flotilla, http_get, http_get_within, output_text};
 use flotilla_topology::api::ClusterStatus;
 use serde_json::Value as Json;
 
@@ -90,6 +90,17 @@ impl Demo {
         eventually("tombstones are collected", || {
             let census = self.tool(&["census"]);
             if census.status.success() { Ok(()) } else { Err(output_text(&census)) }
+        });
+    }
+
+    /// The same for one cluster. The others may be down.
+    pub fn has_collected(&self, cluster: &str) {
+        let (mut state, file) = (self.read_state(), self.file("one-cluster.json"));
+        state["clusters"] = vec![self.cluster(cluster)].into();
+        std::fs::write(&file, state.to_string()).unwrap();
+        eventually(&format!("{cluster} collects its tombstones"), || {
+            let census = flotilla(&["census", "--state", file.to_str().unwrap()]);
+            ensure(census.status.success(), output_text(&census))
         });
     }
 }

@@ -1,6 +1,6 @@
 //! A cluster is fenced, both sides go on, and it comes back with its data.
 
-use crate::harness::{Demo, eventually, light, output_text, run};
+use crate::harness::{Demo, eventually, light, run};
 use serde_json::Value as Json;
 
 /// Raises the incarnation in the configuration of a cluster's PD, and restarts the cluster.
@@ -30,16 +30,6 @@ fn links_are(demo: &Demo, state: &str) {
     });
 }
 
-/// Waits until east has no deleted or expired row left.
-fn east_has_collected(demo: &Demo) {
-    eventually("east has collected what it deleted", || {
-        let census = output_text(&demo.tool(&["census"]));
-        let mut east = census.lines().filter(|line| line.contains("east-n")).peekable();
-        let clean = |line: &str| line.split_whitespace().skip(3).all(|number| number == "0");
-        if east.peek().is_some() && east.all(clean) { Ok(()) } else { Err(census.clone()) }
-    });
-}
-
 #[test]
 fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
     let _machine = light();
@@ -65,7 +55,7 @@ fn a_fenced_cluster_returns_with_its_data_and_nothing_deleted_comes_back() {
         west.call(&["DEL", &format!("old:{}", number + 50)]);
     }
     // Nobody holds back what east deletes: it is forgotten.
-    east_has_collected(&demo);
+    demo.has_collected("east");
     demo.ctl(&["heal"]);
 
     raise_incarnation(&demo, "west");
@@ -117,7 +107,7 @@ fn removed_expiries_stay_removed(demo: Demo, regions: &[&str], rejoin: impl FnOn
     }
     run(&mut east, "PERSIST account; DEL cart; HSET cart new 1; LPOP jobs; RPUSH jobs new");
     run(&mut east, "HPERSIST profile FIELDS 1 f");
-    east_has_collected(&demo);
+    demo.has_collected("east");
     demo.ctl(&["heal"]);
     rejoin(&demo);
 
@@ -165,4 +155,26 @@ fn a_fenced_cluster_without_a_home_brings_back_no_expiry_and_is_warned_of() {
         let report = demo.does(&["link", "rejoin", "west"]);
         assert!(report.contains("warning: without a home, some writes to `default`"), "{report}");
     });
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_failback_warns_of_the_keys_that_have_no_home() {
+    let (_machine, regions) = (light(), ["east", "west"]);
+    let demo = with_home_in_east(&regions);
+    for region in regions {
+        let words = ["namespace", "create", "cache", "--synced", "--replicas", "1", "--cluster"];
+        demo.does(&[&words[..], &[region]].concat());
+    }
+    let mut east = demo.redis("east", 0);
+    east.becomes(&["SELECT", "cache"], "OK");
+    east.becomes(&["SET", "k", "v"], "OK");
+    demo.wait_healthy();
+    demo.ctl(&["kill", "east"]);
+    demo.moves_home(&["failover", "--to", "west", "--force"]);
+    demo.ctl(&["restart", "east"]);
+    demo.status_says("failback --to east");
+    let report = demo.does(&["failback", "--dry-run"]);
+    assert!(report.contains("warning: without a home, some writes to `cache`"), "{report}");
+    demo.stop();
 }

@@ -8,7 +8,9 @@ use crate::messages::sync::Answer;
 use crate::messages::token::{Token, WriteMark};
 use crate::sync::home::Statement;
 use crate::sync::home::peer_nodes::{ClientNode, PeerReport};
+use crate::sync::lost_histories::{LostHistories, LostHistory};
 use crate::sync::receipts::{EndedHistory, Receipts};
+use crate::sync::rollback_detection::Gap;
 use flotilla_base::codec::WireValue;
 use flotilla_base::fuzz::Target;
 use flotilla_topology::api::Home;
@@ -37,6 +39,9 @@ pub(super) fn targets() -> Vec<Target> {
     let tokens = vec![Token { origin, namespaces }];
     let ended = EndedHistory { source: (origin, group), history: Hlc(3), watermark: Hlc(8) };
     let rows = vec![Receipts { ended: vec![ended; 2], ahead: [(origin, Hlc(9))].into() }];
+    let gap = Gap { after: Hlc(8), before: Hlc(12) };
+    let lost = LostHistory { cluster: origin.cluster, slots: SlotRange::ALL, gap };
+    let lost = vec![LostHistories { all: vec![lost; 2], merged_at: Hlc(20) }];
     let marks = vec![MarkRequest { group }];
     let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];
     let delivery = |wait_beyond| DeliveryRequest { group, written: Hlc(9), wait_beyond };
@@ -52,6 +57,8 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("token", tokens.clone(), |b| Token::decode(b), Token::encode).sealed(),
         Target::new("token text", tokens, |b| Token::from_text(b), Token::to_text),
         Target::new("receipts row", rows, |b| Receipts::decode(b), Receipts::encode).sealed(),
+        Target::new("lost histories", lost, |b| LostHistories::decode(b), LostHistories::encode)
+            .sealed(),
         Target::new("mark request", marks, |b| MarkRequest::decode(b), MarkRequest::encode),
         Target::new(
             "arrival request",

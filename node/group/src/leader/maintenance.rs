@@ -19,6 +19,7 @@ use crate::proposer::Proposer;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::full::import;
 use crate::sync::live_set::{self, LiveSet};
+use crate::sync::lost_histories::LostHistories;
 use crate::sync::{cursor, incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{EarlierExpirySearch, EvalContext, GcCursor, GcRules, Txn, notify};
@@ -196,6 +197,9 @@ impl Maintenance {
         let counting = reconcile::counting(view, context.slots, &set)?;
         let stability =
             live_set::stability(context.origin.cluster, context.slots, &cursors, &counting);
+        if LostHistories::read(view)?.delays_collection(&stability) {
+            return Ok(());
+        }
         let merges = import::merges(view)?;
         let rules = GcRules { stability: &stability, merges, budget: GC_STEP_ROWS };
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;

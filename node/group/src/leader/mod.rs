@@ -53,7 +53,7 @@ use crate::sync::full::import_request::{ImportResult, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, settle};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{batch, cursor, enable, incarnation, reconcile};
+use crate::sync::{batch, cursor, enable, incarnation, lost_histories, reconcile};
 use flotilla_eval::admission::DISK_FULL;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
@@ -360,6 +360,8 @@ impl Leader {
                 self.entry(clock, answer, |proposer, stamp| {
                     let moment = Moment::new(proposer, stamp.hlc);
                     let mut view = View::new(rows, &mut proposer.overlay);
+                    // Entries that are settled must go before a fence would keep them.
+                    lost_histories::follow(&mut view, &context, moment, None)?;
                     let known = LiveSet::read(&view)?;
                     let mut set = match known {
                         Some(known) if known.version >= set.version => known,
@@ -376,6 +378,7 @@ impl Leader {
                     import::abort_refused(&mut view, &set, is_new_incarnation)?;
                     reconcile::follow(&mut view, context.slots, &set)?;
                     incarnation::follow(&mut view, &context, &set)?;
+                    lost_histories::follow(&mut view, &context, moment, None)?;
                     settle(&mut view, &context, moment, None)
                 })?;
                 self.reload_home(rows, clock)

@@ -25,6 +25,7 @@ use crate::sync::home::{HomeRow, LocalRow};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
+use crate::sync::lost_histories::LostHistories;
 use crate::sync::receipts::history_at;
 use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
@@ -278,7 +279,7 @@ pub fn snapshot_meta(
     let history = Some(crate::sync::rollback_detection::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
     let fenced = cursors.iter().filter(|((origin, _), _)| set.gave_up(origin.cluster));
-    Ok(SyncSnapshotMeta {
+    let mut cut = SyncSnapshotMeta {
         origin: context.origin,
         group: context.group,
         slots: context.slots,
@@ -292,7 +293,9 @@ pub fn snapshot_meta(
         holes: incomplete::of_replica(&view, meta.clock)?.map(|mark| mark.holes),
         home: HomeRow::read(&view)?.map(Box::new),
         histories: fenced.map(|(source, cursor)| (*source, history_at(cursor, source.0))).collect(),
-    })
+    };
+    LostHistories::read(&view)?.add_to(&mut cut);
+    Ok(cut)
 }
 
 /// Refuses a request with a malformed row range.

@@ -14,6 +14,7 @@ pub mod incomplete;
 #[cfg(test)]
 mod large_string_tests;
 pub mod live_set;
+pub(crate) mod lost_histories;
 #[doc(hidden)]
 pub mod receipts;
 pub(crate) mod reconcile;

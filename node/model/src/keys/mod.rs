@@ -29,6 +29,7 @@
 //! | 0x6D `HOME` | | the cluster that accepts writes, and whether this group does |
 //! | 0x6E `HOME_STATEMENT` | origin, source group | the home that this group has confirmed |
 //! | 0x6F `RECEIPTS` | | ended histories and fast clocks of other clusters |
+//! | 0x6F, 0 | | the writes of lost histories that the group's watermarks skip |
 //! | 0x70 `LOSER` | number (8) | a write that lost a conflict with another cluster's |
 //! | 0x71, 1 | 0 and a library's name, or 1 and a function's in lower case | function libraries |
 //! | 0x71, 2, 1 | | the setting `notify-keyspace-events` |
@@ -55,8 +56,9 @@
 //!
 //! Rows 0x6C, 0x77, 0x78 and the rows 4 and 5 of 0x71 need format level 3. Rows 0x7A to 0x7D need
 //! level 4. Rows 0x75, 0x79, 0x7E, 0x7F, a source's row of 0x69 and the note of an earlier expiry
-//! need level 5. Row 0x6C also holds the homes that the group has confirmed since it was open, and
-//! its policy of automatic failover. Row 0x6D also lists the clusters that are cut off.
+//! need level 5, and row 0x6F, 0 needs level 6. Row 0x6C also holds the homes that the group has
+//! confirmed since it was open, and its policy of automatic failover. Row 0x6D also lists the
+//! clusters that are cut off.
 //!
 //! A new kind needs a rule for splits, in `messages/backup/split/rows.rs` of the group crate.
 

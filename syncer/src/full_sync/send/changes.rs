@@ -27,7 +27,7 @@ impl Sending<'_> {
         let (group, cut) = (self.route.group, Some(self.kept.cut));
         let ours = match self.ask_replica(ChangesRequest::Basis { group, cut }).await? {
             ChangesAnswer::Basis(Some(basis)) => [basis],
-            ChangesAnswer::Basis(None) => return Ok(Err("this copy is incomplete")),
+            ChangesAnswer::Basis(None) => return Ok(Err("this copy may lack some writes")),
             other => return Err(unexpected(other)),
         };
         let theirs = match self.ask(FullSyncMessage::AskBases).await? {

@@ -11,6 +11,7 @@ use crate::sync::full::import_request::{
 use crate::sync::full::merge_id::is_former;
 use crate::sync::home::{LocalRow, Moment, rewind};
 use crate::sync::live_set::{self, LiveSet};
+use crate::sync::lost_histories::{self, LostHistories};
 use crate::sync::{batch, home, incarnation, incomplete, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
@@ -93,6 +94,7 @@ pub(crate) fn evaluate(
                 return answered(ImportResult::NotOpen);
             };
             end_full_sync(&mut view, row)?;
+            let earlier = cursor::read_view(&view)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
             if proposer.policy.level >= FormatLevel::FIVE {
                 reconcile::defer_watermarks(&mut view, &open)?;
@@ -101,13 +103,13 @@ pub(crate) fn evaluate(
             incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
             let cursor = cursor::read_one(&view, (*origin, *group))?;
-            let cut = open.cut;
+            let cut = &open.cut;
             if cursor.is_none() {
                 abort_superseded(&mut view, (*origin, *group), cut.slots)?;
             }
             let closed = cut.closed;
-            let to =
-                Cursor { position: cut.position, closed, slots: cut.slots, vector: cut.vector };
+            let vector = cut.vector.clone();
+            let to = Cursor { position: cut.position, closed, slots: cut.slots, vector };
             let next = batch::advanced(cursor.clone(), to);
             receipts::cursor_moved(&mut view, (*origin, *group), cursor.as_ref(), &next)?;
             if closed.hlc.ms().saturating_sub(wall_ms) > context.max_skew_ms {
@@ -121,6 +123,7 @@ pub(crate) fn evaluate(
                 (*origin, *group),
                 cut.home.as_deref(),
             )?;
+            lost_histories::follow(&mut view, context, moment, Some((cut, &earlier)))?;
             // The source's GC horizon now applies here too: its rows no longer show what it has
             // collected.
             proposer.forget(rows, cut.forgotten_ms)?;
@@ -246,6 +249,7 @@ fn each_range(
     let mut txn =
         Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
     let (mut budget, mut effects) = (REJOIN_ROWS_MAX, effects);
+    let lost = LostHistories::for_rejoin(cut);
     let bytes_max = txn.view().entry_bytes() + STEP_BYTES_MAX;
     for (done, RangeRows { stretch, effects: here }) in stretches.iter().enumerate() {
         if txn.view().entry_bytes() >= bytes_max {
@@ -257,7 +261,7 @@ fn each_range(
             heads: stretch.heads(),
             elements: stretch.elements(),
             effects: here,
-            had: &|slot, stamp| cut.had(slot, stamp),
+            had: &|slot, stamp| cut.had(slot, stamp) && !lost.contains(slot, stamp),
         };
         if let Some((heads, elements)) = rule(&mut txn, &coverage, &mut budget)? {
             return Ok(ImportResult::More { done, from: Resume::new(heads, elements) });

@@ -69,6 +69,7 @@ pub struct SyncSnapshotMeta {
     /// The home row, if the namespace has a home.
     pub home: Option<Box<HomeRow>>,
     /// For source groups of fenced clusters, the id of the history that the watermark belongs to.
+    /// Incarnation 0 lists the writes that the watermarks skip (see `sync::lost_histories`).
     pub histories: Vec<(SourceGroup, Hlc)>,
     /// Set if the group is incomplete: the slots in which its watermarks may cover lost rows.
     pub holes: Option<Vec<SlotRange>>,

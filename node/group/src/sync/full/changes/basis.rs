@@ -6,6 +6,7 @@ use crate::sync::cursor::{self, SourceGroup};
 use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
 use crate::sync::home::LocalRow;
 use crate::sync::live_set::LiveSet;
+use crate::sync::lost_histories::LostHistories;
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{Gap, put_gaps, take_gaps};
 use crate::sync::{incomplete, receipts, reconcile};
@@ -73,11 +74,11 @@ impl Basis {
         if incomplete::of_replica(&view, meta.clock)?.is_some() || is_installing(rows)? {
             return Ok(None);
         }
-        let local = LocalRow::read(&view)?;
-        if local.has_accepted_loss {
+        let (local, cursors) = (LocalRow::read(&view)?, cursor::read_view(&view)?);
+        let skips_writes = LostHistories::read(&view)?.awaits_writes(context, &set, &cursors);
+        if local.has_accepted_loss || skips_writes {
             return Ok(None);
         }
-        let cursors = cursor::read_view(&view)?;
         Ok(Some(Basis {
             origin: context.origin,
             group: context.group,

@@ -1,0 +1,258 @@
+//! The writes that a watermark skips, in a namespace without a home.
+//!
+//! A cluster that was wiped or restored goes on with later timestamps. Its new watermarks thus pass
+//! writes of its lost history that only a fenced cluster still has. When that cluster rejoins, it
+//! must not take those writes for deleted. So:
+//!
+//! 1. A group lists its own cold starts until every peer has reported a later watermark of it. Its
+//!    watermark of a peer would not do, since that may come from a reconciliation.
+//! 2. Its sync snapshots carry the list. A receiver keeps the entries as long, and while a cluster
+//!    is away.
+//! 3. Each full sync shortens the entries by what the two copies have of those histories.
+//! 4. A rejoin drops no row whose timestamp lies in an entry of the snapshot.
+//! 5. Those rows must reach the peers, whose watermarks already pass them. So the full syncs compare
+//!    all rows, and the receiver of an entry collects nothing until its peers have its state.
+//!
+//! With a home the returning cluster is cut off instead, and its writes are saved to a file.
+//! The row needs format level 6.
+
+#[cfg(test)]
+mod tests;
+
+use crate::context::GroupContext;
+use crate::sync::cursor::{self, Cursors, SourceGroup};
+use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::home::{HomeRow, Moment};
+use crate::sync::live_set::{self, LiveSet};
+use crate::sync::rollback_detection::Gap;
+use crate::sync::rollback_detection::record::Record;
+use bytes::Bytes;
+use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
+use flotilla_base::flaws::{self, LaterFlaw};
+use flotilla_model::view::View;
+use flotilla_model::{Parts, Stability, keys};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
+use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::stamp::{Hlc, Stamp};
+use std::io;
+
+const VERSION: u8 = 1;
+/// Entries that a group keeps; those of the oldest cold start are dropped first.
+const ENTRIES_MAX: usize = 4096;
+/// A snapshot has an entry as two `histories` of this incarnation, which no cluster has: the start
+/// and the end of the gap. Their group id holds the slots. Earlier releases never look them up.
+const LOST: Incarnation = Incarnation(0);
+
+/// A group has none of the writes that `cluster` made to `slots` in `gap`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LostHistory {
+    pub cluster: ClusterId,
+    pub slots: SlotRange,
+    pub gap: Gap,
+}
+
+/// The value of the row.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct LostHistories {
+    pub all: Vec<LostHistory>,
+    /// When the group last merged a snapshot with an entry, until its peers have passed that time.
+    pub merged_at: Hlc,
+}
+
+/// An item of a snapshot's `histories`.
+type History = (SourceGroup, Hlc);
+
+/// The snapshot of a finished full sync, and the group's cursors from before it.
+type Merged<'a> = (&'a SyncSnapshotMeta, &'a Cursors);
+
+impl LostHistories {
+    const ROW: Bytes = Bytes::from_static(&[keys::RECEIPTS, 0]);
+
+    pub fn encode(&self) -> Bytes {
+        let mut out = Encoder::new();
+        out.put_u8(VERSION);
+        out.put_hlc(self.merged_at);
+        out.put_varint(self.all.len() as u64);
+        for LostHistory { cluster, slots, gap } in &self.all {
+            out.put_cluster(*cluster);
+            out.put_slots(*slots);
+            out.put_hlc(gap.after);
+            out.put_hlc(gap.before);
+        }
+        out.seal(0);
+        out.into_bytes()
+    }
+
+    pub fn decode(value: &[u8]) -> Result<LostHistories, DecodeError> {
+        let mut from = Decoder::new(unseal(value)?);
+        from.version(VERSION)?;
+        let (merged_at, mut all) = (from.hlc()?, Vec::new());
+        for _ in 0..from.count(ENTRIES_MAX, 21)? {
+            let (cluster, slots) = (from.cluster()?, from.slots()?);
+            let gap = Gap { after: from.hlc()?, before: from.hlc()? };
+            all.push(LostHistory { cluster, slots, gap });
+        }
+        from.finish()?;
+        Ok(LostHistories { all, merged_at })
+    }
+
+    fn stored(view: &View<'_>) -> io::Result<LostHistories> {
+        let known = view.get(&Self::ROW)?.map(|value| LostHistories::decode(&value)).transpose();
+        Ok(known.map_err(io::Error::other)?.unwrap_or_default())
+    }
+
+    /// The entries of a group. It has none once its namespace has a home.
+    pub fn read(view: &View<'_>) -> io::Result<LostHistories> {
+        match HomeRow::read(view)? {
+            Some(_) => Ok(LostHistories::default()),
+            None => LostHistories::stored(view),
+        }
+    }
+
+    /// Adds the entries to a snapshot of their group.
+    pub fn add_to(&self, cut: &mut SyncSnapshotMeta) {
+        for LostHistory { cluster, slots, gap } in self.all.iter().copied() {
+            let slots = GroupId(u32::from(slots.first.0) << 16 | u32::from(slots.last.0));
+            let source = (Origin { cluster, incarnation: LOST }, slots);
+            cut.histories.extend([(source, gap.after), (source, gap.before)]);
+        }
+    }
+
+    fn of_snapshot(cut: &SyncSnapshotMeta) -> Vec<LostHistory> {
+        let ends = cut.histories.iter().filter(|((origin, _), _)| origin.incarnation == LOST);
+        let entries = ends.clone().step_by(2).zip(ends.skip(1).step_by(2));
+        let entry = |(&((origin, GroupId(slots)), after), &(_, before)): (&History, &History)| {
+            let slots = SlotRange { first: Slot((slots >> 16) as u16), last: Slot(slots as u16) };
+            LostHistory { cluster: origin.cluster, slots, gap: Gap { after, before } }
+        };
+        entries.map(entry).filter(|it| it.slots.first <= it.slots.last).collect()
+    }
+
+    /// The entries of a snapshot, for rule 4.
+    pub fn for_rejoin(cut: &SyncSnapshotMeta) -> LostHistories {
+        match flaws::has_later(LaterFlaw::WatermarkOfAnyIncarnation) {
+            true => LostHistories::default(),
+            false => LostHistories { all: Self::of_snapshot(cut), merged_at: Hlc::ZERO },
+        }
+    }
+
+    pub fn contains(&self, slot: Slot, stamp: Stamp) -> bool {
+        let mut of_writer = self.all.iter().filter(|it| it.cluster == stamp.cluster);
+        of_writer.any(|it| it.slots.contains(slot) && it.gap.contains(stamp.hlc))
+    }
+
+    /// Whether a peer may have writes that the group's watermarks skip (rule 5). The group's own
+    /// cold starts show a live peer which of its writes to send.
+    pub fn awaits_writes(&self, context: &GroupContext, set: &LiveSet, cursors: &Cursors) -> bool {
+        let peers = Peers::new(context, set, cursors);
+        let is_other = |lost: &LostHistory| lost.cluster != context.origin.cluster;
+        self.all.iter().any(|lost| peers.is_any_away || (is_other(lost) && peers.may_have(lost)))
+    }
+
+    /// Whether the group may have tombstones that a peer lacks despite its watermarks (rule 5).
+    pub fn delays_collection(&self, stability: &Stability) -> bool {
+        !have_reached(stability, stability.own, self.merged_at)
+    }
+
+    /// Adds an entry for those of its slots that have none of the same cold start.
+    fn add(&mut self, new: LostHistory) {
+        let mut left = vec![new.slots];
+        let is_same =
+            |it: &&LostHistory| (it.cluster, it.gap.before) == (new.cluster, new.gap.before);
+        self.all.iter().filter(is_same).for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
+        self.all.extend(left.into_iter().map(|slots| LostHistory { slots, ..new }));
+    }
+
+    /// Rule 3, for a copy that has a cluster's writes to `slots` up to `had`.
+    fn shorten(&mut self, cluster: ClusterId, slots: SlotRange, had: Hlc) {
+        let mut others = Vec::new();
+        for lost in self.all.iter_mut().filter(|it| it.cluster == cluster && it.gap.contains(had)) {
+            let Some(shared) = lost.slots.common(&slots) else { continue };
+            others.extend(lost.slots.without(&shared).map(|slots| LostHistory { slots, ..*lost }));
+            (lost.slots, lost.gap.after) = (shared, had);
+        }
+        self.all.append(&mut others);
+    }
+
+    /// Rules 2 and 3.
+    fn merge(&mut self, context: &GroupContext, now: Hlc, (cut, cursors): Merged<'_>) {
+        for lost in Self::of_snapshot(cut) {
+            if let Some(slots) = lost.slots.common(&context.slots) {
+                self.add(LostHistory { slots, ..lost });
+                self.merged_at = now;
+            }
+            if let Some(slots) = lost.slots.common(&cut.slots) {
+                self.shorten(lost.cluster, slots, lost.gap.after);
+            }
+        }
+        let ours = SourceWatermark::of(cursors);
+        for (heard, copy) in [(&ours, context.slots), (&cut.heard, cut.slots)] {
+            for (it, slots) in heard.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
+                self.shorten(it.origin.cluster, slots, it.closed.hlc);
+            }
+        }
+    }
+}
+
+/// Whether all peers but `cluster` have reported a watermark of it from this time on.
+fn have_reached(reports: &Stability, cluster: ClusterId, time: Hlc) -> bool {
+    let mut others = reports.told.iter().filter(|(peer, _)| **peer != cluster);
+    others.all(|(_, vector)| vector.get(&cluster).map_or(Hlc::ZERO, |it| it.hlc) >= time)
+}
+
+/// What a group knows of the live and the fenced clusters.
+struct Peers {
+    reports: Stability,
+    is_any_away: bool,
+}
+
+impl Peers {
+    fn new(context: &GroupContext, set: &LiveSet, cursors: &Cursors) -> Peers {
+        let (all, slots) = (&set.live | &set.fenced, context.slots);
+        Peers {
+            reports: live_set::stability(context.origin.cluster, slots, cursors, &all),
+            is_any_away: all.iter().any(|peer| set.is_away(*peer, cursors, slots)),
+        }
+    }
+
+    /// Rules 1 and 2: whether one of them may have writes of this entry that the group lacks.
+    fn may_have(&self, lost: &LostHistory) -> bool {
+        !have_reached(&self.reports, lost.cluster, lost.gap.before)
+            || (self.is_any_away && lost.cluster != self.reports.own)
+    }
+}
+
+/// Brings the row up to date with the set of live clusters, or with a full sync that has finished.
+pub(crate) fn follow(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    merged: Option<Merged<'_>>,
+) -> io::Result<()> {
+    let (stored, mut row) = (LostHistories::stored(view)?, LostHistories::default());
+    if moment.level >= FormatLevel::SIX && HomeRow::read(view)?.is_none() {
+        row = stored.clone();
+        let (cluster, slots) = (context.origin.cluster, context.slots);
+        for gap in Record::read(view)?.map_or(Vec::new(), |record| record.gaps) {
+            row.add(LostHistory { cluster, slots, gap });
+        }
+        if let Some(merged) = merged {
+            row.merge(context, moment.now, merged);
+        }
+        let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
+        let peers = Peers::new(context, &set, &cursors);
+        row.all.retain(|lost| peers.may_have(lost));
+        row.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
+        row.all.truncate(ENTRIES_MAX);
+        if !row.delays_collection(&peers.reports) {
+            row.merged_at = Hlc::ZERO;
+        }
+    }
+    match row == stored {
+        true => {}
+        false if row == LostHistories::default() => view.delete(LostHistories::ROW),
+        false => view.put(LostHistories::ROW, row.encode(), Parts::NONE),
+    }
+    Ok(())
+}

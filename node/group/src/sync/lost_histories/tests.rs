@@ -1,0 +1,135 @@
+use super::*;
+use crate::sync::incomplete::tests::{full_sync, snapshot};
+use crate::testing::{GROUP, HOME, Solo};
+use flotilla_model::view::Overlay;
+use std::time::Duration;
+
+fn lost(cluster: u8, after: u64, before: u64) -> LostHistory {
+    let gap = Gap { after: Hlc(after), before: Hlc(before) };
+    LostHistory { cluster: ClusterId(cluster), slots: SlotRange::ALL, gap }
+}
+
+fn origin(cluster: u8, incarnation: u32) -> Origin {
+    Origin { cluster: ClusterId(cluster), incarnation: Incarnation(incarnation) }
+}
+
+fn watermark(origin: Origin, time: u64) -> SourceWatermark {
+    let closed = Stamp { hlc: Hlc(time), cluster: origin.cluster };
+    SourceWatermark { origin, group: GROUP, slots: SlotRange::ALL, closed }
+}
+
+fn of(all: &[LostHistory]) -> LostHistories {
+    LostHistories { all: all.to_vec(), merged_at: Hlc::ZERO }
+}
+
+/// The snapshot of a peer that has this group's writes up to `heard`.
+fn cut(peer: SourceWatermark, heard: u64, all: &[LostHistory]) -> SyncSnapshotMeta {
+    let (origin, closed, watermarks) = (peer.origin, peer.closed, vec![watermark(HOME, heard)]);
+    let mut cut = SyncSnapshotMeta { origin, closed, heard: watermarks, ..snapshot(2, Hlc(heard)) };
+    of(all).add_to(&mut cut);
+    cut
+}
+
+fn merge(solo: &mut Solo, cut: SyncSnapshotMeta) -> Vec<LostHistory> {
+    full_sync(solo, cut, |_| ());
+    LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().all
+}
+
+#[test]
+fn a_survivor_knows_what_a_wiped_cluster_has_lost_until_the_third_one_is_back() {
+    for is_spared in [false, true] {
+        let mut solo = Solo::linked(&[2, 3]);
+        merge(&mut solo, cut(watermark(origin(2, 1), 50), 0, &[]));
+        if !is_spared {
+            solo.set_peers(2, &[2], &[3]);
+        }
+        let wiped = || cut(watermark(origin(2, 2), 120), 0, &[lost(2, 0, 100)]);
+        assert_eq!(merge(&mut solo, wiped()), [lost(2, 50, 100)]);
+        solo.set_peers(3, &[2, 3], &[]);
+        assert_eq!(merge(&mut solo, wiped()), [lost(2, 50, 100)]);
+        let mut returned = cut(watermark(origin(3, 2), 130), 0, &[]);
+        returned.vector.push((ClusterId(2), watermark(origin(2, 2), 120).closed));
+        assert_eq!(merge(&mut solo, returned), []);
+    }
+}
+
+#[test]
+fn a_fence_keeps_no_entry_that_all_peers_had_passed() {
+    let mut solo = Solo::linked(&[2, 3]);
+    let mut third = cut(watermark(origin(3, 1), 130), 0, &[]);
+    third.vector.push((ClusterId(2), watermark(origin(2, 1), 120).closed));
+    merge(&mut solo, third);
+    solo.rows.insert(LostHistories::ROW, of(&[lost(2, 0, 100)]).encode());
+    solo.set_peers(2, &[2], &[3]);
+    assert!(!solo.rows.contains_key(&LostHistories::ROW));
+}
+
+#[test]
+fn a_wiped_group_lists_its_loss_until_every_peer_has_followed_it() {
+    let (mut solo, gaps) = (Solo::new(true), vec![lost(1, 0, 100).gap]);
+    let record = Record { gaps, ..Record::renewed(None, HOME.incarnation, Hlc(100)) };
+    solo.rows.insert(keys::single(keys::HISTORY), record.encode());
+    solo.set_peers(1, &[2], &[3]);
+    let mut refill = cut(watermark(origin(2, 1), 110), 50, &[]);
+    refill.heard.push(watermark(origin(3, 1), 105));
+    assert_eq!(merge(&mut solo, refill), [lost(1, 50, 100)]);
+    assert_eq!(merge(&mut solo, cut(watermark(origin(2, 1), 120), 115, &[])), [lost(1, 50, 100)]);
+    solo.set_peers(2, &[2, 3], &[]);
+    assert_eq!(merge(&mut solo, cut(watermark(origin(3, 2), 130), 125, &[])), []);
+}
+
+#[test]
+fn a_rejoin_keeps_the_writes_of_a_lost_history() {
+    let skipped =
+        LostHistories::for_rejoin(&cut(watermark(origin(3, 1), 120), 0, &[lost(2, 50, 100)]));
+    let keeps = |(of, time)| skipped.contains(Slot(7), watermark(origin(of, 1), time).closed);
+    assert_eq!([(2, 50), (2, 51), (2, 100), (3, 51)].map(keeps), [false, true, false, false]);
+}
+
+#[test]
+fn the_tombstones_of_a_lost_history_stay_until_the_peers_have_them() {
+    let mut solo = Solo::linked(&[2]);
+    solo.line("SET k v");
+    solo.line("DEL k");
+    let deleted = solo.clock().applied.0;
+    let is_kept_after = |solo: &mut Solo, heard: u64, all: &[LostHistory]| {
+        solo.wall_ms += 10;
+        merge(solo, cut(watermark(origin(2, 1), heard), heard, all));
+        solo.waited += Duration::from_secs(2);
+        solo.leader.housekeep(&solo.rows, solo.clock()).unwrap();
+        solo.land();
+        solo.rows.contains_key(&keys::head(Slot::of(b"k"), b"k"))
+    };
+    assert!(is_kept_after(&mut solo, deleted, &[lost(2, 0, 100)]));
+    let ticked = Hlc::from_ms(solo.wall_ms + 1).0;
+    assert!(!is_kept_after(&mut solo, ticked, &[]));
+}
+
+#[test]
+fn a_copy_of_some_slots_shortens_only_their_part() {
+    let [first, second] = [0, 1].map(|half| SlotRange::partition(half, 2));
+    let mut all = of(&[lost(2, 0, 100), lost(3, 0, 100)]);
+    all.shorten(ClusterId(2), second, Hlc(60));
+    all.add(lost(2, 0, 100));
+    let halves = [(second, 60), (first, 0)];
+    let [short, whole] = halves.map(|(slots, after)| LostHistory { slots, ..lost(2, after, 100) });
+    assert_eq!(all.all, [short, lost(3, 0, 100), whole]);
+}
+
+#[test]
+fn a_snapshot_carries_the_entries_beside_the_history_of_a_fenced_cluster() {
+    let all = [LostHistory { slots: SlotRange::partition(1, 3), ..lost(2, 5, 9) }, lost(3, 0, 7)];
+    let mut cut = cut(watermark(origin(2, 2), 120), 0, &all);
+    cut.histories.insert(0, ((origin(4, 1), GROUP), Hlc(3)));
+    assert_eq!(cut.histories[1], ((origin(2, 0), GroupId(0x1555_2AA9)), Hlc(5)));
+    assert_eq!(LostHistories::of_snapshot(&cut), all);
+}
+
+#[test]
+fn the_row_has_these_bytes() {
+    let row = LostHistories { merged_at: Hlc(7), ..of(&[lost(2, 5, 9)]) };
+    let [merged_at, after, before] = [7, 5, 9].map(u64::to_be_bytes);
+    let fields = [&[1], &merged_at[..], &[1, 2, 0, 0, 0x3F, 0xFF], &after, &before].concat();
+    assert_eq!(unseal(&row.encode()).unwrap(), fields);
+    assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
+}
