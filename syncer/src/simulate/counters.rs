@@ -71,9 +71,11 @@ impl KeyHistory {
         self.seen.get(&increment.origin).is_some_and(|seen| increment.stamp <= *seen)
     }
 
-    /// Whether it follows the last reset, and nothing else can hide its total.
-    fn must_count(&self, increment: &Increment) -> bool {
-        let may_expire = self.expired > self.deleted && self.expired.hides(increment.start);
+    /// Whether it follows the last reset, and nothing else can hide its total. A delete by a fenced
+    /// cluster comes too late to remove an expiry that has passed in the others.
+    fn must_count(&self, increment: &Increment, is_unseen: &dyn Fn(Stamp) -> bool) -> bool {
+        let is_removed = self.expired <= self.deleted && !is_unseen(self.deleted.stamp);
+        let may_expire = !is_removed && self.expired.hides(increment.start);
         increment.stamp > self.reset && !self.firm.hides(increment.start) && !may_expire
     }
 }
@@ -191,7 +193,7 @@ impl World {
         let is_unseen = |stamp| self.mesh.may_outlive_deletes(slot, stamp);
         let most = added.total(name, |it| !history.was_seen(it) || is_unseen(it.start));
         let least = added.total(name, |it| {
-            history.must_count(it) && !added.is_continued_unseen(name, it, &is_unseen)
+            history.must_count(it, &is_unseen) && !added.is_continued_unseen(name, it, &is_unseen)
         });
         for (place, groups) in self.clusters.iter().enumerate() {
             let rows = &groups[self.group_of(place, slot)].state.rows;

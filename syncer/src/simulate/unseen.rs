@@ -225,7 +225,11 @@ impl Comparison<'_> {
         if is_reset && self.unseen(name).any(|write| write.change == Change::Increment) {
             return Some(Case::IncrementOfReset);
         }
-        let written = self.shown.visible(name)?.register.as_ref()?.stamp;
+        let shown = self.shown.visible(name)?;
+        // A HyperLogLog keeps an earlier value as a layer under the later ones.
+        let is_layer = |it: &&Write| shown.has_layers() && it.change == Change::Value(name.0);
+        let layer = self.unseen(name).filter(is_layer).map(|it| it.stamp).min();
+        let written = layer.or(shown.register.as_ref().map(|it| it.stamp))?;
         let is_ended = |write: &Write| {
             // The removal of a list element or of a pending entry wins against later writes too.
             let is_permanent = matches!(name.0, Type::List | Type::Stream)

@@ -184,6 +184,17 @@ fn an_expired_field_waits_while_a_rival_expiry_of_the_key_may_void_its_own() {
 }
 
 #[test]
+fn an_overwrite_that_has_expired_with_the_key_leaves_a_later_increment_its_expiry() {
+    let mut pair = sharing("HSETEX k PXAT 900 FIELDS 1 f 1");
+    let overwrite = ship(pair[1].at(200), "HSET k f 5; PEXPIREAT k 300");
+    let increment = ship(pair[0].at(400), "HINCRBY k f 7");
+    pair[0].take(&overwrite);
+    pair[1].at(400).take(&increment);
+    show(&mut pair, 410, &[("HGET k f", r#""7""#), ("HPEXPIRETIME k FIELDS 1 f", "[900]")]);
+    leave_no_row(pair, 1000);
+}
+
+#[test]
 fn renewals_of_the_key_do_not_keep_an_expired_field() {
     let mut pair = sharing(&format!("{EXPIRING}; HINCRBY h f 1; HSET h g 1"));
     concurrently(&mut pair, 220, "PEXPIREAT h 800", "PEXPIREAT h 900");

@@ -5,18 +5,28 @@ use super::field_renewal::{sharing, ship, show};
 use super::world::World;
 use crate::merge::rejoin::{SurvivorRange, cover};
 use flotilla_model::{Effect, keys};
-use flotilla_topology::slot::SlotRange;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::stamp::Stamp;
 
 /// Drops the rows that a peer has already deleted. The peer holds `effects` and has seen all writes
 /// up to `had_ms`. Returns the number of steps under this budget.
 pub(super) fn covered(world: &mut World, effects: &[Effect], had_ms: u64, budget: usize) -> usize {
+    covered_where(world, effects, &|_, stamp| stamp.hlc.ms() <= had_ms, budget)
+}
+
+fn covered_where(
+    world: &mut World,
+    effects: &[Effect],
+    had: &dyn Fn(Slot, Stamp) -> bool,
+    budget: usize,
+) -> usize {
     let mut heads = keys::of_slots(keys::HEAD, SlotRange::ALL);
     let mut elements = keys::of_slots(keys::ELEMENT, SlotRange::ALL);
     for step in 1.. {
-        let had = |_, stamp: flotilla_topology::stamp::Stamp| stamp.hlc.ms() <= had_ms;
         let (left, _) = world.entry(|txn| {
             let (heads, elements) = (heads.clone(), elements.clone());
-            let coverage = SurvivorRange { heads, elements, effects, had: &had };
+            let coverage = SurvivorRange { heads, elements, effects, had };
             cover(txn, &coverage, &mut budget.clone()).unwrap()
         });
         let Some(next) = left else { return step };
@@ -123,7 +133,8 @@ fn rejoin([east, west]: &mut [World; 2], ms: u64, meanwhile: &str) {
     let later = ship(east, meanwhile);
     west.at(ms + 5).take(&snapshot);
     west.forgotten_ms = east.forgotten_ms;
-    covered(west, &snapshot, 150, 100);
+    let had = |_, stamp: Stamp| stamp.cluster == ClusterId(1) || stamp.hlc.ms() <= 150;
+    covered_where(west, &snapshot, &had, 100);
     east.take(&west.state());
     west.take(&later);
 }
@@ -148,6 +159,15 @@ fn an_expiry_that_the_peer_removed_does_not_return() {
             show(&mut pair, 2000, &[(read, value)]);
         }
     }
+}
+
+#[test]
+fn a_write_of_the_peer_that_outlives_an_unseen_delete_still_expires() {
+    let mut pair = sharing("HSET k f 1; PEXPIREAT k 900");
+    pair[1].at(200).cmd("DEL k");
+    pair[0].at(210).cmd("HSET k g 2");
+    rejoin(&mut pair, 300, "EXISTS k");
+    show(&mut pair, 310, &[("HGETALL k", r#"{"g"="2"}"#), ("PEXPIRETIME k", "900")]);
 }
 
 #[test]

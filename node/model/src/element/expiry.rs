@@ -146,19 +146,20 @@ impl Element {
 
     /// Whether the field was overwritten or removed after the expiry was set and before its time.
     /// A removal does not overrule it for the writes that have kept it. An older kept expiry does
-    /// not count, since other clusters may have collected that.
-    fn overrules(&self, expiry: ElementExpiry) -> bool {
+    /// not count, since other clusters may have collected that. Nor does a write that `floor` hides.
+    fn overrules(&self, expiry: ElementExpiry, floor: Floor) -> bool {
         let is_kept = || self.live_kept_expiry().is_some_and(|kept| kept.stamp >= expiry.stamp);
         let keeps = |it: &Register| {
             it.has_moved_expiry() || (it.value.is_none() && !it.is_expired() && is_kept())
         };
         let written = self.register.as_ref().filter(|it| !keeps(it)).map(|it| it.stamp);
+        let written = written.filter(|stamp| !floor.hides(*stamp));
         written.is_some_and(|stamp| stamp > expiry.stamp && before(expiry.at).hides(stamp))
     }
 
-    /// The time before which the expiry hides writes at time `ms`.
-    fn hidden_until(&self, expiry: ElementExpiry, ms: u64) -> u64 {
-        let applies = (expiry.passed || expiry.at <= ms) && !self.overrules(expiry);
+    /// The time before which the expiry hides writes at time `ms`, under the key tombstone `floor`.
+    fn hidden_until(&self, expiry: ElementExpiry, floor: Floor, ms: u64) -> u64 {
+        let applies = (expiry.passed || expiry.at <= ms) && !self.overrules(expiry, floor);
         expiry.low.max(if applies { expiry.at } else { 0 })
     }
 
@@ -167,14 +168,15 @@ impl Element {
     #[inline]
     pub fn floor_at(&self, floor: Floor, ms: u64) -> Floor {
         match self.standing_expiry(floor) {
-            Some(expiry) => floor.max(before(self.hidden_until(expiry, ms))),
+            Some(expiry) => floor.max(before(self.hidden_until(expiry, floor, ms))),
             None => floor,
         }
     }
 
     /// When the expiry register will hide a part of what is visible at time `ms`.
     pub(super) fn expiry_after(&self, floor: Floor, ms: u64) -> Option<u64> {
-        let expiry = self.standing_expiry(floor).filter(|expiry| !self.overrules(*expiry))?;
+        let expiry =
+            self.standing_expiry(floor).filter(|expiry| !self.overrules(*expiry, floor))?;
         let at = expiry.pending().filter(|at| *at > ms)?;
         before(at).hides(self.earliest_visible(floor)?).then_some(at)
     }
@@ -200,7 +202,8 @@ impl Element {
     /// [`Element::expire`] first. That includes what the group has collected and other clusters
     /// may still store: everything before its GC horizon, `forgotten_ms`, that is not stored here.
     pub fn set_expiry(&mut self, stamp: Stamp, at: u64, floor: Floor, forgotten_ms: u64) {
-        let under = |floor| self.standing_expiry(floor).map_or(0, |old| self.hidden_until(old, 0));
+        let under =
+            |floor| self.standing_expiry(floor).map_or(0, |old| self.hidden_until(old, floor, 0));
         let hidden = under(floor).max(under(Floor::NONE).min(floor.stamp.hlc.ms()));
         let kept = self.starts().map(|start| start.hlc.ms()).filter(|ms| *ms >= hidden);
         let expired = self.register.as_ref().filter(|register| register.is_expired());
@@ -332,11 +335,11 @@ impl Element {
             return None; // a copy of the value's expiry would lose where this is still stored
         }
         // A later removal would let the kept expiry hide these totals where it is still stored.
-        let hidden = self.hidden_until(expiry, 0);
+        let hidden = self.hidden_until(expiry, Floor::NONE, 0);
         if self.kept_expiries().any(|kept| self.has_total_within(kept.as_register(hidden))) {
             return None;
         }
-        (!self.overrules(expiry) || !self.has_total_within(expiry)).then_some(expiry)
+        (!self.overrules(expiry, Floor::NONE) || !self.has_total_within(expiry)).then_some(expiry)
     }
 
     /// The timestamp from which the expiry register can be collected.
@@ -350,7 +353,7 @@ impl Element {
     /// Returns the time to which the caller must raise the group's GC horizon.
     pub fn collect_expiry(&mut self, floor: Floor, stability: &Stability) -> u64 {
         let Some(expiry) = self.spent_expiry() else { return 0 };
-        let hidden = self.hidden_until(expiry, 0);
+        let hidden = self.hidden_until(expiry, Floor::NONE, 0);
         // The key's expiry voids this one, but may yet lose to one that hides less.
         let is_later = |start: Stamp| start > expiry.stamp && before(hidden).hides(start);
         let has_choice = self.expiry().is_some() && self.live_kept_expiry().is_some();

@@ -33,7 +33,12 @@ impl Head {
         // A kept expiry applies only because of the key tombstone, and ends with that.
         let register = self.expiry_register();
         let lacks_floor = had(self.floor.stamp) && theirs.is_none_or(|it| it.floor < self.floor);
-        let is_collected = theirs.is_none_or(|it| it.expiry != self.expiry)
+        // An unseen delete puts the survivor's kept expiry in the place of its register.
+        let is_kept_there = |it: &Head| {
+            it.kept_expiry().is_some_and(|kept| kept.stamp == expiry.stamp)
+                && it.expiry.is_some_and(|theirs| theirs.at == expiry.at)
+        };
+        let is_collected = theirs.is_none_or(|it| it.expiry != self.expiry && !is_kept_there(it))
             && (had(expiry.stamp) || (register.is_none() && lacks_floor));
         // A write that survives the delete of an expiring key must still expire.
         let outlives_delete =

@@ -66,7 +66,8 @@ impl Element {
             Some(_) => !register.keeps_expiry,
             None => self.live_kept(floor).is_none_or(|kept| kept.stamp < expiry.stamp),
         };
-        let register = self.register.as_ref().filter(may_overrule);
+        let register =
+            self.register.as_ref().filter(may_overrule).filter(|it| !floor.hides(it.stamp));
         let written = register.map_or(Stamp::default(), |register| register.stamp);
         let overruled = written > expiry.stamp && written.ms() < expiry.end;
         Some(if overruled { FieldExpiry { end: 0, ..expiry } } else { expiry })
