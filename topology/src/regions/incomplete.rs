@@ -38,8 +38,16 @@ impl Regions<'_> {
         if !all.iter().any(is_incomplete) || defects().any(|it| it.is_none()) {
             return None;
         }
-        // Linked copies that are only incomplete refill each other.
-        if defects().filter(|it| *it == Some(Defect::Incomplete)).count() > 1 {
+        // Linked copies that are only incomplete refill each other, unless they wait for a third
+        // one, which waits for a whole copy.
+        let awaits_rewind = |id: &ClusterId| {
+            let condition = self.condition(*id, namespace);
+            [Defect::LostState, Defect::Rewinding].iter().any(|it| condition.has(*it))
+                && ![Defect::CutOff, Defect::Fenced].iter().any(|it| condition.has(*it))
+        };
+        if defects().filter(|it| *it == Some(Defect::Incomplete)).count() > 1
+            && !all.iter().any(awaits_rewind)
+        {
             return None;
         }
         if let Some(down) = all.iter().find(|id| !self.runs(**id)) {

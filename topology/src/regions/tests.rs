@@ -299,6 +299,26 @@ fn an_incomplete_home_awaits_its_refill_and_gives_way_only_if_it_has_nothing() {
 }
 
 #[test]
+fn two_incomplete_copies_cannot_wait_for_a_third_one_that_is_being_rewound() {
+    let [mut east, mut west] = healthy();
+    let mut north = west.clone();
+    (north.map.cluster, north.map.name) = (ClusterId(3), "north".into());
+    assign(&mut east, EAST, HomeState::Opening);
+    for standby in [&mut west, &mut north] {
+        assign(standby, EAST, HomeState::ReadOnly);
+    }
+    for copy in [&mut east, &mut west] {
+        copy.facts.incomplete = vec![IncompleteGroup::new(GROUP, false)];
+    }
+    let needs_choice =
+        |north: &Status| Regions::of([&east, &west, north]).crises()[0].remedy.needs_choice;
+    assert!(!needs_choice(&north));
+    north.map.homes[0].discard =
+        Some(Discard { incarnation: north.map.incarnation, cut_off_ms: 1 });
+    assert!(needs_choice(&north));
+}
+
+#[test]
 fn writes_survive_once_every_standby_has_them_unless_the_cluster_has_rejoined() {
     let [mut east, _] = healthy();
     assert_eq!(History::of(&east.map, "jobs").risk(&east, "jobs", NOW_MS), None, "no home");
