@@ -35,7 +35,7 @@ pub const GROUP: GroupId = GroupId(1);
 pub struct Solo {
     pub(crate) leader: Leader,
     pub(crate) rows: BTreeMap<Bytes, Bytes>,
-    context: Arc<GroupContext>,
+    pub(crate) context: Arc<GroupContext>,
     term: u64,
     applied: Hlc,
     pub(crate) proposed: Vec<(u64, Entry)>,

@@ -38,8 +38,13 @@ impl Stability {
             return self.told.keys().all(|live| watermark(&self.heard, *live).hlc >= stamp.hlc);
         }
         let here = origin == self.own || watermark(&self.heard, origin) >= stamp;
-        let others = self.told.iter().filter(|(live, _)| **live != origin);
-        here && others.into_iter().all(|(_, vector)| watermark(vector, origin) >= stamp)
+        here && self.peers_have(origin, stamp.hlc)
+    }
+
+    /// Whether every other live cluster has reported that it has the writes of `origin` up to `time`.
+    pub fn peers_have(&self, origin: ClusterId, time: Hlc) -> bool {
+        let mut others = self.told.iter().filter(|(live, _)| **live != origin);
+        others.all(|(_, vector)| watermark(vector, origin).hlc >= time)
     }
 
     /// Whether every live cluster has all writes from before `ms`. No such write can still arrive,

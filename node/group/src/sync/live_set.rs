@@ -120,6 +120,11 @@ impl LiveSet {
         self.fenced.contains(&cluster) || !self.barred.get(&cluster).is_none_or(is_back)
     }
 
+    /// Whether any live or fenced cluster [is away](LiveSet::is_away).
+    pub(crate) fn is_any_away(&self, cursors: &Cursors, slots: SlotRange) -> bool {
+        self.live.iter().chain(&self.fenced).any(|peer| self.is_away(*peer, cursors, slots))
+    }
+
     /// The fenced clusters, each with its last known incarnation.
     pub fn barred_now(&self) -> Vec<(ClusterId, Incarnation)> {
         let incarnation = |cluster| self.barred.get(cluster).copied().unwrap_or_default();

@@ -152,7 +152,7 @@ impl LostHistories {
 
     /// Whether the group may have tombstones that a peer lacks despite its watermarks (rule 5).
     pub fn delays_collection(&self, stability: &Stability) -> bool {
-        !have_reached(stability, stability.own, self.merged_at)
+        !stability.peers_have(stability.own, self.merged_at)
     }
 
     /// Adds an entry for those of its slots that have none of the same cold start.
@@ -195,12 +195,6 @@ impl LostHistories {
     }
 }
 
-/// Whether all peers but `cluster` have reported a watermark of it from this time on.
-fn have_reached(reports: &Stability, cluster: ClusterId, time: Hlc) -> bool {
-    let mut others = reports.told.iter().filter(|(peer, _)| **peer != cluster);
-    others.all(|(_, vector)| vector.get(&cluster).map_or(Hlc::ZERO, |it| it.hlc) >= time)
-}
-
 /// What a group knows of the live and the fenced clusters.
 struct Peers {
     reports: Stability,
@@ -212,13 +206,13 @@ impl Peers {
         let (all, slots) = (&set.live | &set.fenced, context.slots);
         Peers {
             reports: live_set::stability(context.origin.cluster, slots, cursors, &all),
-            is_any_away: all.iter().any(|peer| set.is_away(*peer, cursors, slots)),
+            is_any_away: set.is_any_away(cursors, slots),
         }
     }
 
     /// Rules 1 and 2: whether one of them may have writes of this entry that the group lacks.
     fn may_have(&self, lost: &LostHistory) -> bool {
-        !have_reached(&self.reports, lost.cluster, lost.gap.before)
+        !self.reports.peers_have(lost.cluster, lost.gap.before)
             || (self.is_any_away && lost.cluster != self.reports.own)
     }
 }
@@ -244,7 +238,15 @@ pub(crate) fn follow(
         let peers = Peers::new(context, &set, &cursors);
         row.all.retain(|lost| peers.may_have(lost));
         row.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
-        row.all.truncate(ENTRIES_MAX);
+        if row.all.len() > ENTRIES_MAX {
+            let (group, dropped) = (context.group, row.all.len() - ENTRIES_MAX);
+            tracing::warn!(
+                %group, dropped,
+                "too many cold starts while a cluster is away: its rejoin may drop writes that \
+                 were lost in the oldest ones, so back that cluster up first"
+            );
+            row.all.truncate(ENTRIES_MAX);
+        }
         if !row.delays_collection(&peers.reports) {
             row.merged_at = Hlc::ZERO;
         }

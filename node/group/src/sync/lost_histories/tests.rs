@@ -1,7 +1,13 @@
 use super::*;
+use crate::sync::full::changes::Basis;
 use crate::sync::incomplete::tests::{full_sync, snapshot};
 use crate::testing::{GROUP, HOME, Solo};
+use flotilla_engine::meta::GroupMeta;
+use flotilla_engine::tablet::TabletId;
 use flotilla_model::view::Overlay;
+use flotilla_topology::ids::ReplicaId;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 use std::time::Duration;
 
 fn lost(cluster: u8, after: u64, before: u64) -> LostHistory {
@@ -35,6 +41,11 @@ fn merge(solo: &mut Solo, cut: SyncSnapshotMeta) -> Vec<LostHistory> {
     LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().all
 }
 
+fn compares_all_rows(solo: &Solo) -> bool {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    Basis::read(&solo.context, &meta, &solo.rows, 0).unwrap().is_none()
+}
+
 #[test]
 fn a_survivor_knows_what_a_wiped_cluster_has_lost_until_the_third_one_is_back() {
     for is_spared in [false, true] {
@@ -44,12 +55,15 @@ fn a_survivor_knows_what_a_wiped_cluster_has_lost_until_the_third_one_is_back() 
             solo.set_peers(2, &[2], &[3]);
         }
         let wiped = || cut(watermark(origin(2, 2), 120), 0, &[lost(2, 0, 100)]);
+        assert!(!compares_all_rows(&solo));
         assert_eq!(merge(&mut solo, wiped()), [lost(2, 50, 100)]);
         solo.set_peers(3, &[2, 3], &[]);
         assert_eq!(merge(&mut solo, wiped()), [lost(2, 50, 100)]);
+        assert!(compares_all_rows(&solo));
         let mut returned = cut(watermark(origin(3, 2), 130), 0, &[]);
         returned.vector.push((ClusterId(2), watermark(origin(2, 2), 120).closed));
         assert_eq!(merge(&mut solo, returned), []);
+        assert!(!compares_all_rows(&solo));
     }
 }
 
@@ -123,6 +137,35 @@ fn a_snapshot_carries_the_entries_beside_the_history_of_a_fenced_cluster() {
     cut.histories.insert(0, ((origin(4, 1), GROUP), Hlc(3)));
     assert_eq!(cut.histories[1], ((origin(2, 0), GroupId(0x1555_2AA9)), Hlc(5)));
     assert_eq!(LostHistories::of_snapshot(&cut), all);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+
+    #[test]
+    fn any_entries_are_read_back_from_a_snapshot(
+        entries in prop::collection::vec((1u8.., 0u32..64, any::<[u64; 2]>()), 0..8),
+    ) {
+        let entry = |(cluster, part, [after, before]): (u8, u32, [u64; 2])| LostHistory {
+            slots: SlotRange::partition(part, 64),
+            ..lost(cluster, after, before)
+        };
+        let all = Vec::from_iter(entries.into_iter().map(entry));
+        let cut = cut(watermark(origin(2, 2), 120), 0, &all);
+        prop_assert_eq!(LostHistories::of_snapshot(&cut), all);
+    }
+
+    #[test]
+    fn any_snapshot_leaves_a_row_that_can_be_read(
+        histories in prop::collection::vec((1u8..4, 0u32..2, any::<u32>(), any::<u64>()), 0..8),
+    ) {
+        let mut cut = cut(watermark(origin(2, 2), 120), 0, &[]);
+        for (cluster, incarnation, group, time) in histories {
+            cut.histories.push(((origin(cluster, incarnation), GroupId(group)), Hlc(time)));
+        }
+        let all = merge(&mut Solo::linked(&[2, 3]), cut);
+        prop_assert!(all.iter().all(|it| SlotRange::ALL.common(&it.slots) == Some(it.slots)));
+    }
 }
 
 #[test]
