@@ -151,6 +151,8 @@ pub enum LaterFlaw {
     CollectedRemovalsUnsaved,
     /// The watermarks of a reconciliation that reaches a group before its fence are dropped.
     EarlyWatermarksDropped,
+    /// A refill keeps the values whose tombstones the copy has lost and its peers have collected.
+    RefillOnlyJoins,
 }
 
 #[cfg(feature = "lab")]

@@ -27,6 +27,8 @@ use tokio::sync::oneshot;
 
 /// The most steps that a fence or a rejoin may take.
 const MOVES_MAX: usize = 100_000;
+/// After this many steps, a rejoin is taken to wait for something else.
+const MOVES_OF_PATIENCE: usize = 1_000;
 
 /// A group, as its cluster's index and its own.
 type At = (usize, usize);
@@ -226,11 +228,14 @@ impl World {
 
     /// Completes the current fence or rejoin. Returns whether any cluster is fenced afterwards.
     pub(super) fn end_moves(&mut self) -> Step<bool> {
-        for _ in 0..MOVES_MAX {
+        for moves in 1..=MOVES_MAX {
             if self.mesh.moving.is_none() {
                 break;
             }
             self.advance();
+            if moves.is_multiple_of(MOVES_OF_PATIENCE) {
+                self.unblock_rewind()?;
+            }
         }
         match &self.mesh.moving {
             None => self.check_reconciled().map(|()| self.mesh.has_fenced()),

@@ -50,6 +50,7 @@
 //! * Two in seventeen stay at format level 4, two more move from there to 5, and one from 5 to 6.
 //! * One in eleven runs a second history of HyperLogLogs, and one in seven of a consumer group.
 //! * One in three of those with fences runs another with every kind of write (`any_write`).
+//! * One in five of the others runs one with those writes and a repair (`refills`).
 
 pub mod calibrate;
 
@@ -91,6 +92,8 @@ mod merge;
 mod mesh;
 
 mod oracle;
+
+mod refills;
 
 mod resets;
 
@@ -166,6 +169,14 @@ fn histories(
         world = with_fences;
         end = history(&mut world, only);
     }
+    if end.is_ok()
+        && flaw.is_none()
+        && refills::is_used_by(seed)
+        && let Some(repaired) = World::with_repair(seed, trace)
+    {
+        world = repaired;
+        end = history(&mut world, only);
+    }
     if end.is_ok() && flaw.is_none() && only.is_none() && streams::is_used_by(seed) {
         let mut consumed = World::new(seed, trace);
         if let Err(broken) = consumers::history(&mut consumed, seed) {
@@ -229,10 +240,11 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     let (steps, writes) = world.length();
     for step in 0..steps {
         heed(world.step(step < writes))?;
+        world.step_refill();
     }
     heed(world.check_field_indexes())?;
     world.end_faults();
-    if let Some(workload) = world.any_write {
+    if let Some(workload) = world.any_write.filter(|_| world.profile.fences > 0) {
         heed(world.write_during_last_fence(workload))?;
     }
     // The survivors must converge even if the fenced clusters never rejoin.
@@ -248,6 +260,7 @@ fn history(world: &mut World, only: Option<&str>) -> Result<(), Broken> {
     if !heed(world.settle(SETTLE_ROUNDS))? || !heed(world.check_arrived())? {
         return Ok(());
     }
+    heed(world.check_refilled())?;
     heed(world.converge(SETTLE_ROUNDS))?;
     heed(world.check_rules())?;
     heed(world.check_level())?;

@@ -133,6 +133,10 @@ pub struct World {
     pub(super) any_write: Option<homes::workload::Workload>,
     /// Whether it is a history of a consumer group, whose commands the checker does not know.
     pub(super) has_consumers: bool,
+    /// Whether a repair is yet to come, in a history of `refills`.
+    pub(super) awaits_repair: bool,
+    /// Whether a repair has dropped rows, and the links ask for the refill.
+    pub(super) links_refill: bool,
     /// The format level to which the clusters rise during the history.
     pub(super) upgrade: Option<FormatLevel>,
     /// Wall time of a perfect clock, in milliseconds.
@@ -234,6 +238,8 @@ impl World {
             hyperloglogs: None,
             any_write: None,
             has_consumers: false,
+            awaits_repair: false,
+            links_refill: false,
             upgrade: None,
             now_ms: 10,
             instant: Instant::now(),

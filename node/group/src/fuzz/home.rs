@@ -6,6 +6,7 @@ use crate::sync::audit::AuditCheckpoint;
 use crate::sync::full::import_request::{OpenFullSync, SyncSnapshotMeta};
 use crate::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::home::{HomeRow, LocalRow, Statement};
+use crate::sync::incomplete::tombstones::LostTombstones;
 use crate::sync::incomplete::{LossNote, Mark};
 use crate::sync::rollback_detection::Gap;
 use flotilla_base::fuzz::Target;
@@ -46,6 +47,8 @@ pub(super) fn targets() -> Vec<Target> {
     let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)), is_shared: true };
     let owed = [(ClusterId(2), left.clone())].into();
     let mark = Mark { holes: left.clone(), emptied: true, written: Hlc(7), owed };
+    let (had, doubtful) = (sample::vector().into_iter().collect(), mark.owed.clone());
+    let lost = vec![LostTombstones { holes: left.clone(), had, doubtful }];
     let holes = Some(left.clone());
     let checkpoint = AuditCheckpoint { own: origin, peer: origin, saved_ms: 900, left };
     let notices = [
@@ -73,6 +76,8 @@ pub(super) fn targets() -> Vec<Target> {
     vec![
         Target::new("local home row", locals, |b| LocalRow::decode(b), LocalRow::encode).sealed(),
         Target::new("loss note", vec![note], |b| LossNote::decode(b), LossNote::encode).sealed(),
+        Target::new("lost tombstones", lost, |b| LostTombstones::decode(b), LostTombstones::encode)
+            .sealed(),
         Target::new("incomplete mark", vec![mark], |b| Mark::decode(b), Mark::encode).sealed(),
         Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
         Target::new(

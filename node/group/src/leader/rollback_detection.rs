@@ -55,7 +55,7 @@ impl Leader {
         self.entry(clock, oneshot::channel().0, |proposer, stamp| {
             let moment = Moment::new(proposer, stamp.hlc);
             let view = &mut View::new(rows, &mut proposer.overlay);
-            incomplete::take_note(view, &note, written)?;
+            incomplete::take_note(view, &context, moment, &note, written)?;
             home::settle(view, &context, moment, None)
         })?;
         self.close();

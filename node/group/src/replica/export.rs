@@ -278,7 +278,8 @@ pub fn snapshot_meta(
     // The group's own entry is the id of its history, see `sync::receipts`.
     let history = Some(crate::sync::rollback_detection::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
-    let fenced = cursors.iter().filter(|((origin, _), _)| set.gave_up(origin.cluster));
+    // Also those of live clusters, which the receiver may fence before the full sync ends.
+    let histories = cursors.iter().map(|(source, cursor)| (*source, history_at(cursor, source.0)));
     let mut cut = SyncSnapshotMeta {
         origin: context.origin,
         group: context.group,
@@ -292,7 +293,7 @@ pub fn snapshot_meta(
         fenced: set.barred_now(),
         holes: incomplete::of_replica(&view, meta.clock)?.map(|mark| mark.holes),
         home: HomeRow::read(&view)?.map(Box::new),
-        histories: fenced.map(|(source, cursor)| (*source, history_at(cursor, source.0))).collect(),
+        histories: histories.collect(),
     };
     LostHistories::read(&view)?.add_to(&mut cut);
     Ok(cut)

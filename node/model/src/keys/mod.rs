@@ -46,7 +46,7 @@
 //! | 0x7A `STAGED` | | the large key that a restore is staging |
 //! | 0x7B `PIECE`, 0x7C `INSTALL` | see `staged` | |
 //! | 0x7D `AUDIT` | peer cluster | the progress of the anti-entropy check |
-//! | 0x7E `INCOMPLETE` | 0 or 1 | what the group has lost; what one replica has, outside the log |
+//! | 0x7E `INCOMPLETE` | 0 to 2 | what the group has lost; what one replica has, outside the log; the lost tombstones |
 //! | 0x7F `SPLIT` | | the group's part in a split, and where a child's data came from |
 //!
 //! Numbers are big-endian. A key is escaped (0x00 becomes 0x00 0xFF) and terminated by 0x00 0x01,
@@ -56,9 +56,9 @@
 //!
 //! Rows 0x6C, 0x77, 0x78 and the rows 4 and 5 of 0x71 need format level 3. Rows 0x7A to 0x7D need
 //! level 4. Rows 0x75, 0x79, 0x7E, 0x7F, a source's row of 0x69 and the note of an earlier expiry
-//! need level 5, and row 0x6F, 0 needs level 6. Row 0x6C also holds the homes that the group has
-//! confirmed since it was open, and its policy of automatic failover. Row 0x6D also lists the
-//! clusters that are cut off.
+//! need level 5, and rows 0x6F, 0 and 0x7E, 2 need level 6. Row 0x6C also holds the homes that the
+//! group has confirmed since it was open, and its policy of automatic failover. Row 0x6D also lists
+//! the clusters that are cut off.
 //!
 //! A new kind needs a rule for splits, in `messages/backup/split/rows.rs` of the group crate.
 

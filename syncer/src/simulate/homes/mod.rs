@@ -136,7 +136,7 @@ pub(super) struct Homes {
     forgetful: BTreeSet<usize>,
     /// The cluster that fails back, and the writes that it must keep meanwhile.
     kept: Option<(usize, Vec<Write>)>,
-    /// The clusters in which a repair has dropped rows. Their links then ask for the refill.
+    /// The clusters in which a repair has dropped rows.
     repaired: BTreeSet<usize>,
     /// Leaves out typed writes, long fences and repairs among faults, as the regression seeds need.
     adds_fields_only: bool,
@@ -337,6 +337,9 @@ impl World {
         kept.retain(|write| everywhere.iter().all(|at| self.shows(*at, *write)));
         self.homes().kept = Some((cluster, kept));
         self.homes().tally.failbacks += 1;
+        // The new incarnation ends every connection, so no snapshot from before it is opened.
+        self.full_syncs.retain(|sync| sync.to.0 != cluster);
+        self.note_partial_writes_of(&[cluster]);
         // Restarting a cluster takes longer than clocks differ.
         self.now_ms = self.now_ms.max(cut_off_ms) + 2 * OFFSET_MAX_MS as u64 + 1;
         self.assign(cluster, home);
@@ -597,6 +600,13 @@ mod tests {
             partial += partial_syncs[1];
         }
         assert!(partial >= 10, "only {partial} full syncs compared the changed keys");
+    }
+
+    #[test]
+    fn failbacks_end_among_incomplete_copies_and_snapshots_from_before_the_fence() {
+        for seed in [170, 3162, 4328, 5425, 6753, 9816, 10085, 14193] {
+            assert_eq!(run(seed, None, None).map(drop), Ok(()), "seed {seed}");
+        }
     }
 
     #[test]

@@ -9,11 +9,13 @@ use flotilla_model::keys;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::slot::Slot;
 
+const READABLE: &str = "rows in memory can be read";
+
 fn is_incomplete(group: &SimGroup) -> bool {
     let mut overlay = Overlay::new();
     let view = View::new(&group.state.rows, &mut overlay);
-    let mark = incomplete::of_replica(&view, group.state.meta.clock);
-    mark.expect("rows in memory can be read").is_some()
+    let mark = incomplete::of_replica(&view, group.state.meta.clock).expect(READABLE);
+    mark.is_some() || incomplete::has_doubtful_rows(&view).expect(READABLE)
 }
 
 impl World {
@@ -92,10 +94,11 @@ impl World {
     }
 
     /// A repair takes so long that the snapshots which refill a group are from after its loss.
-    fn repair(&mut self, cluster: usize, key: &str) {
+    pub(in crate::simulate) fn repair(&mut self, cluster: usize, key: &str) {
         self.log(|| format!("cluster {cluster} loses {key}"));
         if self.has_typed_writes() {
             self.homes().repaired.insert(cluster);
+            self.links_refill = true;
         }
         self.clusters.iter_mut().flatten().for_each(|it| it.lagging = it.state.clone());
         let at = self.place(cluster, key);
@@ -106,16 +109,32 @@ impl World {
 
     /// Whether a cluster is incomplete after a repair, in itself or in a peer.
     fn awaits_refill(&self, cluster: usize) -> bool {
-        self.homes.as_ref().is_some_and(|homes| !homes.repaired.is_empty())
-            && self.clusters[cluster].iter().any(is_incomplete)
+        self.links_refill && self.clusters[cluster].iter().any(is_incomplete)
     }
 
     pub(in crate::simulate) fn has_incomplete_copy(&self) -> bool {
         (0..self.clusters.len()).any(|cluster| self.awaits_refill(cluster))
     }
 
-    pub(super) fn check_refilled(&self) -> Step {
-        match (0..CLUSTERS).find(|cluster| self.awaits_refill(*cluster)) {
+    /// Lets the survivors' links refill them, if a rewind is stuck. If none becomes whole, they wait
+    /// for the cluster that waits for them, and the manual's remedy is to fence it.
+    pub(in crate::simulate) fn unblock_rewind(&mut self) -> Step {
+        let returning = self.mesh.moving().filter(|cluster| self.mesh.live().contains(cluster));
+        let Some(cluster) = returning.filter(|_| self.has_incomplete_copy()) else { return Ok(()) };
+        self.settle(SETTLE_ROUNDS)?;
+        let (mut groups, survivors) = (0..self.clusters[cluster].len(), self.settled());
+        if groups.any(|group| self.local_row((cluster, group)).rewinding)
+            && survivors.len() > 1
+            && survivors.iter().all(|it| self.awaits_refill(*it))
+        {
+            self.begin_fence(cluster);
+            self.check_homes()?;
+        }
+        Ok(())
+    }
+
+    pub(in crate::simulate) fn check_refilled(&self) -> Step {
+        match (0..self.clusters.len()).find(|cluster| self.awaits_refill(*cluster)) {
             Some(it) => {
                 broken("stuck", format!("cluster {it} is incomplete: {}", self.links_text()))
             }

@@ -22,8 +22,8 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A failover leaves a key with a part of its last writes. The cut-off file has the rest.
-const PARTIAL_FULL_SYNC: &str = "a fence interrupted a full sync";
+/// A key is left with a part of its last writes. The cut-off file has the rest.
+const PARTIAL_FULL_SYNC: &str = "a fence or a failback interrupted a full sync";
 
 /// The bytes of a HyperLogLog before its registers. They include a cached count.
 const HLL_HEADER: usize = 16;
@@ -252,21 +252,27 @@ impl World {
         cursors.map(|(_, cursor)| cursor.closed).max().unwrap_or(Stamp::ZERO)
     }
 
-    /// During a fence, finds the slots in which a survivor has rows of a fenced cluster beyond the
-    /// watermarks of all survivors. Only an unfinished full sync leaves those.
+    /// During a fence, looks for the partial writes of the fenced clusters.
     pub(in crate::simulate) fn note_partial_writes(&mut self) {
         let live = self.mesh.live();
-        if !self.has_typed_writes() || self.mesh.moving().is_none_or(|it| live.contains(&it)) {
-            return;
+        if self.has_typed_writes() && self.mesh.moving().is_some_and(|it| !live.contains(&it)) {
+            let fenced = Vec::from_iter((0..CLUSTERS).filter(|it| !live.contains(it)));
+            self.note_partial_writes_of(&fenced);
         }
+    }
+
+    /// Finds the slots in which a survivor has rows of these clusters beyond the watermarks of all
+    /// survivors. Only an unfinished full sync leaves those.
+    pub(super) fn note_partial_writes_of(&mut self, given_up: &[usize]) {
+        let live = self.settled();
         for slot in KEYS[..KEYS_USED].iter().map(|key| Slot::of(key.as_bytes())) {
             let stamps: Vec<Stamp> = live.iter().flat_map(|it| self.stamps(*it, slot)).collect();
-            let is_beyond = |fenced: usize| {
-                let of = origin(fenced).cluster;
+            let is_beyond = |cluster: &usize| {
+                let of = origin(*cluster).cluster;
                 let received = live.iter().map(|it| self.watermark(*it, of, slot)).max();
                 stamps.iter().any(|stamp| stamp.cluster == of && Some(*stamp) > received)
             };
-            if (0..CLUSTERS).filter(|it| !live.contains(it)).any(is_beyond) {
+            if given_up.iter().any(is_beyond) {
                 self.values().partial.insert(slot);
             }
         }

@@ -154,7 +154,7 @@ fn history(seed: u64, has_home: bool, only: Option<&str>, trace: bool) -> (World
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_base::flaws;
+    use flotilla_base::flaws::{self, LaterFlaw};
 
     const SEEDS: u64 = 100;
 
@@ -179,6 +179,25 @@ mod tests {
     fn a_home_loses_no_write_across_splits() {
         let total = total(true);
         assert!(total.restores > 0 && total.refills > 0, "too tame: {total}");
+    }
+
+    #[test]
+    fn rare_merges_of_expiries_equal_the_oracle() {
+        for seed in [2481, 4608, 5298, 5564] {
+            assert_eq!(run(seed, false, None).map(drop), Ok(()), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_refill_that_brings_back_a_deleted_value_is_found() {
+        let history = || run(2681, true, None).map(drop).map_err(|broken| broken.invariant);
+        assert_eq!(flaws::with_later(LaterFlaw::RefillOnlyJoins, history), Err("equals_model"));
+        assert_eq!(history(), Ok(()));
+    }
+
+    #[test]
+    fn a_full_sync_from_before_a_fence_voids_no_token() {
+        assert_eq!(run(3171, true, None).map(drop), Ok(()));
     }
 
     #[test]

@@ -10,6 +10,8 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::full::merge_id::is_former;
 use crate::sync::home::{LocalRow, Moment, rewind};
+use crate::sync::incomplete::screen::Screen;
+use crate::sync::incomplete::tombstones::{self, Retraction};
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::lost_histories::{self, LostHistories};
 use crate::sync::{batch, home, incarnation, incomplete, receipts, reconcile};
@@ -69,11 +71,13 @@ pub(crate) fn evaluate(
         StateStep::Open(cut) => open(context, proposer, rows, (wall_ms, request.id), cut),
         StateStep::Chunk { origin, group, effects } => {
             let view = View::new(rows, &mut proposer.overlay);
-            if !is_open(&view, *origin, *group, request.id)? && !flaws::has(Flaw::LateChunk) {
+            let open = read_open(&view, *origin, *group)?.filter(|open| open.id == request.id);
+            if open.is_none() && !flaws::has(Flaw::LateChunk) {
                 return answered(ImportResult::NotOpen);
             }
+            let source = (*origin, open.as_ref().map(|open| &open.cut));
             match batch::decode_effects(context, proposer, effects.iter()) {
-                Ok(effects) => chunk(context, proposer, rows, wall_ms, *origin, &effects),
+                Ok(effects) => chunk(context, proposer, rows, wall_ms, source, &effects),
                 Err(reason) => refused(reason),
             }
         }
@@ -99,7 +103,7 @@ pub(crate) fn evaluate(
             if proposer.policy.level >= FormatLevel::FIVE {
                 reconcile::defer_watermarks(&mut view, &open)?;
             }
-            incomplete::record_full_sync(&mut view, context, &open.cut)?;
+            incomplete::record_full_sync(&mut view, context, moment, &open.cut)?;
             incarnation::record_full_sync(&mut view, &open.cut)?;
             let key = keys::cursor(*origin, *group);
             let cursor = cursor::read_one(&view, (*origin, *group))?;
@@ -123,6 +127,7 @@ pub(crate) fn evaluate(
                 (*origin, *group),
                 cut.home.as_deref(),
             )?;
+            home::forget_accepted_loss(&mut view, context, &earlier)?;
             lost_histories::follow(&mut view, context, moment, Some((cut, &earlier)))?;
             // The source's GC horizon now applies here too: its rows no longer show what it has
             // collected.
@@ -179,15 +184,17 @@ fn open(
     let row = keys::merge(cut.origin, cut.group);
     let opened = OpenFullSync { id, cut: reconcile::opened(&view, cut.clone())? };
     view.put(row, opened.encode(), Parts::NONE);
-    let verdict = match incarnation::needs_full_sync(&view, cut.origin.cluster)? {
-        true => ImportResult::Covers,
-        false => ImportResult::Done,
-    };
+    tombstones::settle(&mut view, context)?;
+    tombstones::open_full_sync(&mut view, cut)?;
+    let covers = incarnation::needs_full_sync(&view, cut.origin.cluster)?
+        || tombstones::retraction(&view, cut)?.is_some();
+    let verdict = if covers { ImportResult::Covers } else { ImportResult::Done };
     Ok(StepResult::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
 }
 
 /// Merges whole row ranges of the snapshot. A rejoining group also drops its rows in those ranges
-/// that the source once had and has deleted, and a rewinding group replaces them.
+/// that the source once had and has deleted, and a rewinding group replaces them. A group that has
+/// lost tombstones drops some of those rows.
 fn merge_ranges(
     context: &GroupContext,
     proposer: &mut Proposer,
@@ -209,19 +216,21 @@ fn merge_ranges(
     };
     let view = View::new(rows, &mut proposer.overlay);
     let rewinds = LocalRow::read(&view)?.rewinding;
-    let covers = incarnation::needs_full_sync(&view, cut.origin.cluster)?;
+    let rejoins = incarnation::needs_full_sync(&view, cut.origin.cluster)?;
+    let only = if rejoins { None } else { tombstones::retraction(&view, cut)? };
     let (admitted, rule): (_, RangeRule) = match rewinds {
         true => {
             (admit(context, proposer, rows, wall_ms, cut.origin, &effects)?, flotilla_eval::rewind)
         }
         false => {
-            (chunk(context, proposer, rows, wall_ms, cut.origin, &effects)?, flotilla_eval::cover)
+            let source = (cut.origin, Some(cut));
+            (chunk(context, proposer, rows, wall_ms, source, &effects)?, flotilla_eval::cover)
         }
     };
     match admitted {
-        StepResult::Entry { origin, last, .. } if covers => {
-            let verdict =
-                each_range(context, proposer, rows, wall_ms, (cut, rule), (stretches, &effects))?;
+        StepResult::Entry { origin, last, .. } if rejoins || only.is_some() => {
+            let (how, ranges) = ((cut, rule, only.as_ref()), (stretches, &effects[..]));
+            let verdict = each_range(context, proposer, rows, wall_ms, how, ranges)?;
             Ok(StepResult::Entry { origin, last, verdict })
         }
         other => Ok(other),
@@ -233,13 +242,13 @@ type RangeRule =
     fn(&mut Txn<'_>, &SurvivorRange<'_>, &mut usize) -> io::Result<Option<RejoinCursor>>;
 
 /// Applies a rule to these ranges, up to the limits of one step. `effects` holds all the source's
-/// rows in them.
+/// rows in them. With `only`, the rule leaves all other rows alone.
 fn each_range(
     context: &GroupContext,
     proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    (cut, rule): (&SyncSnapshotMeta, RangeRule),
+    (cut, rule, only): (&SyncSnapshotMeta, RangeRule, Option<&Retraction>),
     (stretches, effects): (&[RangeRows], &[Effect]),
 ) -> io::Result<ImportResult> {
     let now = proposer.clock_at(wall_ms);
@@ -257,11 +266,18 @@ fn each_range(
         }
         let (here, others) = effects.split_at(here.len());
         effects = others;
+        if only.is_some_and(|it| !it.slots.iter().any(|slots| slots.contains(stretch.slot))) {
+            continue;
+        }
         let coverage = SurvivorRange {
             heads: stretch.heads(),
             elements: stretch.elements(),
             effects: here,
-            had: &|slot, stamp| cut.had(slot, stamp) && !lost.contains(slot, stamp),
+            had: &|slot, stamp| {
+                cut.had(slot, stamp)
+                    && !lost.contains(slot, stamp)
+                    && only.is_none_or(|it| it.reaches(slot, stamp))
+            },
         };
         if let Some((heads, elements)) = rule(&mut txn, &coverage, &mut budget)? {
             return Ok(ImportResult::More { done, from: Resume::new(heads, elements) });
@@ -275,13 +291,17 @@ fn chunk(
     proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    origin: Origin,
+    (origin, cut): (Origin, Option<&SyncSnapshotMeta>),
     effects: &[Effect],
 ) -> io::Result<StepResult> {
     let admitted = admit(context, proposer, rows, wall_ms, origin, effects)?;
     if matches!(admitted, StepResult::Entry { .. }) {
-        let seen = seen(context, &View::new(rows, &mut proposer.overlay))?;
-        batch::join(context, proposer, rows, wall_ms, effects, &seen)?;
+        let view = View::new(rows, &mut proposer.overlay);
+        let seen = seen(context, &view)?;
+        let screen = cut.map_or(Ok(None), |cut| Screen::of(&view, context, cut))?;
+        let passed =
+            screen.map(|it| Vec::from_iter(effects.iter().filter(|one| it.passes(one)).cloned()));
+        batch::join(context, proposer, rows, wall_ms, passed.as_deref().unwrap_or(effects), &seen)?;
     }
     Ok(admitted)
 }
@@ -407,10 +427,6 @@ pub(crate) fn overtaken(
 fn read_open(view: &View<'_>, origin: Origin, group: GroupId) -> io::Result<Option<OpenFullSync>> {
     let row = view.get(&keys::merge(origin, group))?;
     row.map(|value| OpenFullSync::decode(&value)).transpose().map_err(io::Error::other)
-}
-
-fn is_open(view: &View<'_>, origin: Origin, group: GroupId, id: u64) -> io::Result<bool> {
-    Ok(read_open(view, origin, group)?.is_some_and(|open| open.id == id))
 }
 
 /// Whether any full sync into the group is open.

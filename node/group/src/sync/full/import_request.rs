@@ -34,7 +34,7 @@ const FENCED_MAX: usize = 254;
 /// Sent in place of that count to say that the home row follows, and then the real count. A
 /// snapshot without a home thus keeps the bytes of format level 1.
 const HOME_FOLLOWS: usize = FENCED_MAX + 1;
-/// The same for the history ids of fenced groups, which need format level 3.
+/// The same for the history ids of source groups, which need format level 3.
 const HISTORIES_FOLLOW: usize = FENCED_MAX + 2;
 /// The same for the holes of an incomplete group, which need format level 5.
 const HOLES_FOLLOW: usize = FENCED_MAX + 3;
@@ -68,7 +68,7 @@ pub struct SyncSnapshotMeta {
     pub fenced: Vec<(ClusterId, Incarnation)>,
     /// The home row, if the namespace has a home.
     pub home: Option<Box<HomeRow>>,
-    /// For source groups of fenced clusters, the id of the history that the watermark belongs to.
+    /// For each source group, the id of the history that its watermark belongs to.
     /// Incarnation 0 lists the writes that the watermarks skip (see `sync::lost_histories`).
     pub histories: Vec<(SourceGroup, Hlc)>,
     /// Set if the group is incomplete: the slots in which its watermarks may cover lost rows.
@@ -262,7 +262,8 @@ wire! { payload StateRequest, STATE_VERSION, shared }
 pub enum ImportResult {
     /// Committed.
     Done,
-    /// The full sync is open. The target is rejoining, so it needs every row range of the snapshot.
+    /// The full sync is open. The target is rejoining or has lost tombstones, so it needs every row
+    /// range of the snapshot.
     Covers,
     /// Only a part of a [`StateStep::Cover`] was processed. Send it again without the first `done`
     /// ranges, and with the next range starting at `from`.

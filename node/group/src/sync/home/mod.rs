@@ -77,7 +77,7 @@ const VETTED_MS: u64 = 1;
 pub(crate) struct Moment {
     pub(crate) now: Hlc,
     pub(crate) level: FormatLevel,
-    shipped_level: FormatLevel,
+    pub(crate) shipped_level: FormatLevel,
 }
 
 impl Moment {
@@ -245,6 +245,7 @@ fn settle_inheriting(
     marks: &BTreeMap<ClusterId, u64>,
 ) -> io::Result<()> {
     let is_incomplete = incomplete::settle(view)?;
+    incomplete::tombstones::settle(view, context)?;
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
     let Some(mut row) = known.clone().or_else(first) else { return Ok(()) };
@@ -286,14 +287,8 @@ fn settle_inheriting(
         if may_open && moment.level >= FormatLevel::FIVE {
             local.is_handed_over |= peers.confirms_home(row.statement.home.cluster, own.cluster);
         }
-        let is_apart = |row: &HomeRow| !row.cut_off.is_empty() || !row.judged.is_empty();
-        let was_apart = is_apart(&row);
         if row.follow(may_open, &peers, own, moment.now.ms()) {
             local.trusted_at = moment.now;
-        }
-        // A cluster that returns drops the lost rows too.
-        if was_apart && !is_apart(&row) {
-            local.has_accepted_loss = false;
         }
     }
     if local != known_local && moment.level >= FormatLevel::THREE {
@@ -316,6 +311,23 @@ pub(crate) fn accept_loss(
     }
     incomplete::clear(view);
     settle(view, context, moment, None)
+}
+
+/// Forgets an accepted loss if a full sync has brought back the last cluster that was away. That has
+/// dropped the lost rows too. `earlier` are the cursors from before the full sync.
+pub(crate) fn forget_accepted_loss(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    earlier: &Cursors,
+) -> io::Result<()> {
+    let local = LocalRow::read(view)?;
+    if local.has_accepted_loss {
+        let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
+        if set.is_any_away(earlier, context.slots) && !set.is_any_away(&cursors, context.slots) {
+            LocalRow { has_accepted_loss: false, ..local }.write(view);
+        }
+    }
+    Ok(())
 }
 
 /// Keeps an open group open up to a later incarnation (rule 3). One that has gone on without a peer

@@ -8,23 +8,29 @@
 //! 2. says so in its sync snapshots. A rewind refuses them, and a rejoin does not take a row that
 //!    is missing from their holes for a deleted one;
 //! 3. answers a peer's log with a request for a full sync. It waits with that until the peer has
-//!    the group's own last write, which may survive only in the log that is still being shipped.
+//!    the group's own last write, which may survive only in the log that is still being shipped;
+//! 4. lets its peers take back the values whose tombstones it has lost (see `tombstones`), and
+//!    passes none of those on (see `screen`).
 //!
 //! The mark ends with a full sync from the open home, or from every live peer that is not cut off.
 //! It also ends when the last peer is removed, or an operator accepts the loss. A fence does not
 //! end it.
 
 mod record;
+pub(crate) mod screen;
 #[cfg(test)]
 pub(crate) mod tests;
+pub(crate) mod tombstones;
 
 pub use record::{LossNote, Mark};
+#[doc(hidden)]
+pub use tombstones::has_doubtful_rows;
 
 use crate::context::GroupContext;
 use crate::messages::sync::{RemoteBatch, Vector};
 use crate::sync::full::import;
 use crate::sync::full::import_request::SyncSnapshotMeta;
-use crate::sync::home::{self, HomeRow};
+use crate::sync::home::{self, HomeRow, Moment};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{cursor, incarnation};
 use flotilla_base::flaws;
@@ -59,7 +65,13 @@ pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
 }
 
 /// Replaces a replica's note with the mark, unless no peer could refill the group or be misled.
-pub(crate) fn take_note(view: &mut View<'_>, note: &LossNote, written: Hlc) -> io::Result<()> {
+pub(crate) fn take_note(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    note: &LossNote,
+    written: Hlc,
+) -> io::Result<()> {
     view.delete(LossNote::ROW);
     let row = HomeRow::read(view)?;
     let matters = if note.is_shared || row.is_some() {
@@ -72,10 +84,15 @@ pub(crate) fn take_note(view: &mut View<'_>, note: &LossNote, written: Hlc) -> i
         let is_new = LiveSet::read(view)?.is_none();
         is_new || (!note.holes.is_empty() && !cursor::read_view(view)?.is_empty())
     };
-    if matters { mark(view, &note.holes, written) } else { Ok(()) }
+    if matters {
+        tombstones::note_loss(view, context, moment, &note.holes, context.stamp(written))?;
+        mark(view, &note.holes, written)?;
+    }
+    Ok(())
 }
 
-/// Marks a standby whose rows differ from those of its home.
+/// Marks a standby whose rows differ from those of its home. Its refill drops no row, because the
+/// home may be the one that has lost it.
 pub(crate) fn differs(view: &mut View<'_>, context: &GroupContext) -> io::Result<()> {
     let home = HomeRow::read(view)?.map(|row| row.statement.home.cluster);
     let is_standby = home.is_some_and(|home| home != context.origin.cluster);
@@ -110,12 +127,15 @@ impl Mark {
     }
 }
 
-/// Whether the group asks the sender of this batch for a full sync (rule 3).
+/// Whether the group asks the sender of this batch for a full sync (rules 3 and 4).
 pub(crate) fn needs_full_sync(
     view: &View<'_>,
     context: &GroupContext,
     batch: &RemoteBatch,
 ) -> io::Result<bool> {
+    if tombstones::needs_full_sync(view, batch)? {
+        return Ok(true);
+    }
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
     let owed = mark.owed.get(&batch.origin.cluster);
     Ok(owed.is_none_or(|owed| owed.iter().any(|slots| slots.intersects(&batch.source_slots)))
@@ -127,9 +147,11 @@ pub(crate) fn needs_full_sync(
 pub(crate) fn record_full_sync(
     view: &mut View<'_>,
     context: &GroupContext,
+    moment: Moment,
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
-    let Some(mut mark) = Mark::read(view)? else { return inherit(view, context, cut) };
+    tombstones::close_full_sync(view, cut)?;
+    let Some(mut mark) = Mark::read(view)? else { return inherit(view, context, moment, cut) };
     let peer = cut.origin.cluster;
     // After a rejoin the old log is never shipped, so the peer gets nothing more from it.
     if !mark.is_covered_by(&cut.vector, context.origin.cluster)
@@ -151,7 +173,12 @@ pub(crate) fn record_full_sync(
 
 /// Marks a lagging group whose cursor is about to pass writes that the snapshot has lost, if a third
 /// cluster may still have them. An open home has every write already.
-fn inherit(view: &mut View<'_>, context: &GroupContext, cut: &SyncSnapshotMeta) -> io::Result<()> {
+fn inherit(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+    cut: &SyncSnapshotMeta,
+) -> io::Result<()> {
     let holes = cut.holes.iter().flatten().filter_map(|hole| hole.common(&context.slots));
     let holes = Vec::from_iter(holes);
     if holes.is_empty() {
@@ -161,8 +188,9 @@ fn inherit(view: &mut View<'_>, context: &GroupContext, cut: &SyncSnapshotMeta) 
     let has_third = LiveSet::read(view)?.is_some_and(|set| set.live.len() > 1);
     let is_open = HomeRow::read(view)?.is_some_and(|row| row.is_open(context.origin.incarnation));
     if heard.unwrap_or_default() < cut.closed && has_third && !is_open {
+        tombstones::note_loss(view, context, moment, &holes, cut.closed)?;
         mark(view, &holes, Hlc::ZERO)?;
-        record_full_sync(view, context, cut)?;
+        record_full_sync(view, context, moment, cut)?;
     }
     Ok(())
 }

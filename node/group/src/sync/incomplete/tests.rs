@@ -1,11 +1,14 @@
+use super::tombstones::LostTombstones;
 use super::*;
 use crate::fuzz::sample;
 use crate::leader::Work;
-use crate::sync::full::import_request::{StateRequest, StateStep};
+use crate::messages::sync::Answer;
+use crate::sync::full::import_request::{ImportResult, SourceWatermark, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{LocalRow, Statement};
-use crate::testing::{GROUP, HOME, Solo};
+use crate::testing::{GROUP, HOME, Solo, remote_batch};
 use flotilla_base::codec::unseal;
+use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
 use flotilla_model::view::Overlay;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::Origin;
@@ -55,12 +58,15 @@ pub(crate) fn snapshot(peer: u8, heard: Hlc) -> SyncSnapshotMeta {
     }
 }
 
+fn send(solo: &mut Solo, step: StateStep) -> Answer<ImportResult> {
+    let (request, (answer, mut result)) =
+        (StateRequest { target: GROUP, id: 1, step }, oneshot::channel());
+    solo.submit(Work::State { request, answer });
+    solo.land();
+    result.try_recv().unwrap()
+}
+
 pub(crate) fn full_sync(solo: &mut Solo, cut: SyncSnapshotMeta, meanwhile: impl FnOnce(&mut Solo)) {
-    let send = |solo: &mut Solo, step| {
-        let request = StateRequest { target: GROUP, id: 1, step };
-        solo.submit(Work::State { request, answer: oneshot::channel().0 });
-        solo.land();
-    };
     let close = StateStep::Close { origin: cut.origin, group: cut.group };
     send(solo, StateStep::Open(cut));
     meanwhile(solo);
@@ -164,6 +170,133 @@ fn an_accepted_loss_is_remembered_although_no_cluster_is_fenced_yet() {
 }
 
 #[test]
+fn an_accepted_loss_is_forgotten_once_the_fenced_cluster_is_back() {
+    let has_accepted = |solo: &Solo| {
+        LocalRow::decode(&solo.rows[&keys::single(keys::HOME_LOCAL)]).unwrap().has_accepted_loss
+    };
+    let mut solo = with_home(1);
+    lose(&mut solo, &[HOLE]);
+    solo.set_peers(2, &[2], &[3]);
+    notify(&mut solo, Notice::AcceptLoss);
+    solo.set_peers(3, &[2, 3], &[]);
+    assert!(has_accepted(&solo), "the returning cluster has not compared its rows yet");
+    let mut cut = snapshot(3, WRITTEN);
+    cut.origin.incarnation.0 += 1;
+    let vetted = HomeRow { discarded_ms: 1, ..HomeRow::new(statement(1), cut.origin.incarnation) };
+    cut.home = Some(Box::new(vetted));
+    full_sync(&mut solo, cut, |_| ());
+    assert!(!has_accepted(&solo));
+}
+
+/// The snapshot of cluster 2 or 3 at 2,000 ms, with the other's writes up to `heard_ms`.
+fn between_peers(peer: u8, heard_ms: u64) -> SyncSnapshotMeta {
+    let mut cut = SyncSnapshotMeta { closed: sample::stamp(2000, peer), ..snapshot(peer, WRITTEN) };
+    let (origin, closed) = (snapshot(5 - peer, WRITTEN).origin, sample::stamp(heard_ms, 5 - peer));
+    cut.heard.push(SourceWatermark { origin, group: GROUP, slots: SlotRange::ALL, closed });
+    cut.vector.push((origin.cluster, closed));
+    cut.histories.push(((origin, GROUP), Hlc::ZERO));
+    cut
+}
+
+/// A group that has the writes of clusters 2 and 3 up to these times.
+fn having(heard_ms: [u64; 2]) -> Solo {
+    let mut solo = Solo::linked(&[2, 3]);
+    solo.wall_ms = 2000;
+    for (peer, ms) in [2, 3].into_iter().zip(heard_ms) {
+        let cut = SyncSnapshotMeta { closed: sample::stamp(ms, peer), ..between_peers(peer, 0) };
+        full_sync(&mut solo, cut, |_| ());
+    }
+    solo
+}
+
+/// The same after it has lost all slots.
+fn emptied(heard_ms: [u64; 2]) -> Solo {
+    let mut solo = having(heard_ms);
+    lose(&mut solo, &[SlotRange::ALL]);
+    solo
+}
+
+/// A key that cluster 2 wrote at 1,000 ms.
+fn written_by_2() -> Vec<flotilla_model::Effect> {
+    let [_, mut writer] = Solo::pair();
+    writer.line("SET k v");
+    writer.shipped(writer.log.last().unwrap())
+}
+
+/// Runs a full sync whose snapshot has that key, or lacks it. Returns whether the group has it then.
+fn keeps_key(solo: &mut Solo, cut: SyncSnapshotMeta, is_in_snapshot: bool) -> bool {
+    let effects = written_by_2();
+    let effects = effects.iter().filter(|_| is_in_snapshot).map(encode_effect).collect();
+    let rows = vec![RangeRows { stretch: RowRange::of_slot(Slot::of(b"k")), effects }];
+    let step = StateStep::Cover { origin: cut.origin, group: GROUP, rows };
+    full_sync(solo, cut, |solo| _ = send(solo, step));
+    solo.line("EXISTS k") == ":1"
+}
+
+fn asks_for_full_sync(solo: &Solo, cut: SyncSnapshotMeta) -> bool {
+    let batch =
+        RemoteBatch { origin: cut.origin, vector: cut.vector, ..remote_batch(0, &written_by_2()) };
+    needs_full_sync(&View::new(&solo.rows, &mut Overlay::new()), &solo.context, &batch).unwrap()
+}
+
+#[test]
+fn a_peer_that_lagged_in_the_refill_takes_back_what_it_has_deleted_since() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+    assert!(keeps_key(&mut solo, between_peers(2, 1500), false), "cluster 2 did not send it");
+    assert!(!is_incomplete(&solo));
+    assert!(!asks_for_full_sync(&solo, between_peers(3, 1200)));
+    assert!(asks_for_full_sync(&solo, between_peers(3, 1500)));
+    assert!(!keeps_key(&mut solo, between_peers(3, 1500), false));
+    assert_eq!(LostTombstones::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap(), None);
+}
+
+#[test]
+fn a_refill_by_peers_that_do_not_lag_drops_nothing_that_the_group_had() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(2, 1500), true));
+    assert!(keeps_key(&mut solo, between_peers(3, 1500), false));
+}
+
+#[test]
+fn a_whole_group_takes_nothing_that_it_has_had_from_the_holes_of_a_peer() {
+    let holed = |hole| SyncSnapshotMeta { holes: Some(vec![hole]), ..between_peers(3, 1500) };
+    for (heard_ms, hole, is_taken) in
+        [(1500, SlotRange::ALL, false), (900, SlotRange::ALL, true), (1500, HOLE, true)]
+    {
+        let mut solo = having([heard_ms, 2000]);
+        assert_eq!(keeps_key(&mut solo, holed(hole), true), is_taken);
+    }
+    let mut cut = holed(SlotRange::ALL);
+    assert!(keeps_key(&mut emptied([1500, 2000]), cut.clone(), true));
+    cut.histories[0].1 = Hlc(1);
+    assert!(keeps_key(&mut having([1500, 2000]), cut, true), "the writer may have been restored");
+}
+
+#[test]
+fn a_peer_stands_in_for_a_fenced_one_unless_it_may_have_lost_the_write() {
+    let whole = between_peers(2, 1500);
+    let mut wiped = whole.clone();
+    wiped.vector.push((ClusterId(2), sample::stamp(1800, 2)));
+    let incomplete = SyncSnapshotMeta { holes: Some(Vec::new()), ..whole.clone() };
+    for (cut, is_kept) in [(whole, false), (wiped, true), (incomplete, true)] {
+        let mut solo = emptied([1500, 1500]);
+        assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+        solo.set_peers(2, &[2], &[3]);
+        assert_eq!(keeps_key(&mut solo, cut, false), is_kept);
+    }
+}
+
+#[test]
+fn a_peer_takes_back_its_late_write_if_a_lost_tombstone_may_hide_it() {
+    for (third_ms, is_kept) in [(1500, false), (900, true)] {
+        let mut solo = emptied([800, third_ms]);
+        assert!(keeps_key(&mut solo, between_peers(3, 1500), true));
+        assert_eq!(keeps_key(&mut solo, between_peers(2, 1500), false), is_kept);
+    }
+}
+
+#[test]
 fn a_refill_does_not_wait_for_a_peer_that_needs_a_rewind() {
     let mut solo = with_home(3);
     solo.set_peers(2, &[2], &[3]);
@@ -230,4 +363,9 @@ fn the_rows_have_these_bytes() {
     let fields = [1, 1, 0, 3, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1, 2, 0];
     assert_eq!(unseal(&mark.encode()).unwrap(), fields);
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);
+    let had = [(ClusterId(2), Stamp { hlc: Hlc(9), cluster: ClusterId(2) })].into();
+    let lost = LostTombstones { holes: vec![HOLE], had, doubtful: mark.owed };
+    let fields = [1, 1, 0, 3, 0, 7, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9, 2, 1, 2, 0];
+    assert_eq!(unseal(&lost.encode()).unwrap(), fields);
+    assert_eq!(LostTombstones::decode(&lost.encode()).unwrap(), lost);
 }

@@ -76,7 +76,7 @@ impl Basis {
         }
         let (local, cursors) = (LocalRow::read(&view)?, cursor::read_view(&view)?);
         let skips_writes = LostHistories::read(&view)?.awaits_writes(context, &set, &cursors);
-        if local.has_accepted_loss || skips_writes {
+        if local.has_accepted_loss || skips_writes || incomplete::has_doubtful_rows(&view)? {
             return Ok(None);
         }
         Ok(Some(Basis {

@@ -1,0 +1,97 @@
+//! Keeps the deleted values that an incomplete peer may hold out of a whole group.
+//!
+//! Such a peer has lost tombstones, and may have been refilled with values that they hid (see
+//! `tombstones`). A whole group therefore skips the rows in a snapshot's holes whose writes it has
+//! all had before: it either stores them or has deleted them.
+
+use super::Mark;
+use crate::context::GroupContext;
+use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::lost_histories::LostHistories;
+use crate::sync::receipts::history_at;
+use crate::sync::rollback_detection::Gap;
+use crate::sync::rollback_detection::record::Record;
+use crate::sync::{cursor, incarnation};
+use flotilla_base::flaws::{self, LaterFlaw};
+use flotilla_model::view::View;
+use flotilla_model::{Effect, VersionVector};
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::{Slot, SlotRange};
+use flotilla_topology::stamp::Stamp;
+use std::io;
+
+/// What a whole group has had, in the holes of one snapshot.
+pub(crate) struct Screen {
+    holes: Vec<SlotRange>,
+    own: ClusterId,
+    heard: VersionVector,
+    cold_starts: Vec<Gap>,
+    lost: LostHistories,
+}
+
+impl Screen {
+    /// `None` if the snapshot has no holes, or the group may itself lack rows: it is incomplete,
+    /// rejoining or new.
+    pub fn of(
+        view: &View<'_>,
+        context: &GroupContext,
+        cut: &SyncSnapshotMeta,
+    ) -> io::Result<Option<Screen>> {
+        let Some(holes) = cut.holes.clone() else { return Ok(None) };
+        let cursors = cursor::read_view(view)?;
+        let mut heard = VersionVector::from_iter(cursor::version_vector(&cursors, context.slots));
+        if Mark::read(view)?.is_some()
+            || !incarnation::has_rejoined(view)?
+            || !heard.contains_key(&cut.origin.cluster)
+            || flaws::has_later(LaterFlaw::RefillOnlyJoins)
+        {
+            return Ok(None);
+        }
+        // After a restore of a third cluster, the watermark may pass writes that only the peer has.
+        for (source @ (origin, _), cursor) in &cursors {
+            if origin.cluster != cut.origin.cluster
+                && cursor.slots.intersects(&cut.slots)
+                && !cursor::has_later_incarnation(view, *origin)?
+                && !cut.histories.contains(&(*source, history_at(cursor, *origin)))
+            {
+                heard.remove(&origin.cluster);
+            }
+        }
+        let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+        let (own, lost) = (context.origin.cluster, LostHistories::read(view)?);
+        Ok(Some(Screen { holes, own, heard, cold_starts, lost }))
+    }
+
+    /// Whether the group merges this row of the snapshot.
+    pub fn passes(&self, effect: &Effect) -> bool {
+        let slot = effect.slot();
+        !self.holes.iter().any(|hole| hole.contains(slot))
+            || writes_of(effect).any(|stamp| !self.had(slot, stamp))
+    }
+
+    fn had(&self, slot: Slot, stamp: Stamp) -> bool {
+        match stamp.cluster == self.own {
+            true => !self.cold_starts.iter().any(|gap| gap.contains(stamp.hlc)),
+            false => {
+                self.heard.get(&stamp.cluster).is_some_and(|heard| stamp <= *heard)
+                    && !self.lost.contains(slot, stamp)
+            }
+        }
+    }
+}
+
+/// The timestamps of the writes that make up a row.
+fn writes_of(effect: &Effect) -> impl Iterator<Item = Stamp> {
+    let (of_key, element) = match effect {
+        Effect::Head { head, .. } => {
+            let (claim, expiry) = (head.claim.map(|it| it.stamp), head.expiry.map(|it| it.stamp));
+            ([claim, expiry, Some(head.floor.stamp)], &head.string)
+        }
+        Effect::Element { element, .. } => ([None; 3], element),
+    };
+    let values = element.spans().into_iter().map(|(_, last)| last);
+    let totals = element.sums.iter().map(|sum| sum.stamp);
+    let resets = element.resets.iter().flat_map(|reset| [reset.stamp, reset.by]);
+    let all = of_key.into_iter().flatten().chain(values).chain(totals).chain(resets);
+    all.filter(|stamp| !stamp.is_zero())
+}
