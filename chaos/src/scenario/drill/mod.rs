@@ -439,14 +439,15 @@ async fn eventually(condition: impl AsyncFn() -> Result<()>) -> Result<()> {
     retry(WAIT_MAX, attempt).await.map_err(anyhow::Error::msg)
 }
 
-/// The keys whose values are in these cut-off files.
+/// The keys whose values are in these cut-off files, in records that the manual says to apply.
 fn cut_off_keys(files: &[PathBuf]) -> Result<BTreeSet<String>> {
     let mut keys = BTreeSet::new();
     for file in files {
         for line in std::fs::read_to_string(file)?.lines() {
             let record: serde_json::Value =
                 serde_json::from_str(line).with_context(|| file.display().to_string())?;
-            if record["op"] == "put" || record["op"] == "increment" {
+            let has_value = record["op"] == "put" || record["op"] == "increment";
+            if has_value && record["acknowledged"] != false {
                 keys.extend(record["key"].as_str().map(str::to_owned));
             }
         }

@@ -90,12 +90,14 @@ fn a_missing_write_must_be_saved_or_destroyed() {
 }
 
 #[test]
-fn only_values_in_finished_cut_off_files_count_as_saved() {
+fn only_values_to_apply_in_finished_cut_off_files_count_as_saved() {
     let dir = tempfile::tempdir().unwrap();
     for (suffix, op) in [("", "put"), (".1", "put"), (".2", "delete"), (".3.partial", "put")] {
         let record = serde_json::json!({ "key": format!("k{suffix}"), "op": op }).to_string();
         std::fs::write(dir.path().join(format!("cut-off-east.jsonl{suffix}")), record).unwrap();
     }
+    let unacknowledged = r#"{"key": "u", "op": "put", "acknowledged": false}"#;
+    std::fs::write(dir.path().join("cut-off-west.jsonl"), unacknowledged).unwrap();
     let files = crate::model::cut_off::files(&[dir.path()]).unwrap();
     assert_eq!(super::cut_off_keys(&files).unwrap(), keys(&["k", "k.1"]));
 }

@@ -1,8 +1,8 @@
 //! Checks the writes on the forwarding ports. No I/O.
 //!
 //! * `forwarding_is_exact`: no write gets `-READONLY` or is applied twice. One that was refused, as
-//!   with `-TRYAGAIN`, is in no region and no cut-off file. One that was acknowledged is visible in
-//!   the client's region at once. No accident excuses any of this.
+//!   with `-TRYAGAIN`, is in no region, and in a cut-off file only as unacknowledged. One that was
+//!   acknowledged is visible in the client's region at once. No accident excuses any of this.
 //! * `last_copy_survives` and `acked_survives`: as for writes on the plain port. A write from a
 //!   standby is in two regions, so no wipe excuses its loss. If there are only two, it counts as
 //!   confirmed by `WAITDC`.
@@ -66,7 +66,7 @@ pub(crate) struct Attempt {
     pub read_back: Option<i64>,
     /// Its value in each region in the end.
     pub finals: Vec<i64>,
-    /// It is in a cut-off file.
+    /// It is in a cut-off file, and not marked as unacknowledged there.
     pub is_saved: bool,
 }
 
