@@ -32,6 +32,11 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 }
 
 #[test]
+fn a_persist_may_outlast_the_delete_of_another_fenced_cluster() {
+    assert_eq!(run(12_789, None), Ok(()));
+}
+
+#[test]
 fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
     let broken = flaws::with_later(flaws::LaterFlaw::RemovedExpiryRejoins, || run(576, None));
     assert_eq!(broken.unwrap_err().invariant, "equals_model");

@@ -27,7 +27,7 @@ pub(super) enum Case {
     WriteBeforeNewExpiry,
     /// It wrote to an expiring key or field, whose expiry the others changed.
     WriteUnderChangedExpiry,
-    /// It set an expiry, and the others later replaced that or deleted the key or field.
+    /// It set or removed an expiry, and the others later replaced that or deleted the key or field.
     ExpiryBeforeChange,
     /// It changed the expiry of a key or field that expired in the others.
     ChangeOfPassedExpiry,
@@ -225,7 +225,9 @@ impl Comparison<'_> {
         if is_reset && self.unseen(name).any(|write| write.change == Change::Increment) {
             return Some(Case::IncrementOfReset);
         }
-        let shown = self.shown.visible(name)?;
+        let Some(shown) = self.shown.visible(name) else {
+            return self.is_revived_in_oracle(name).then_some(Case::WriteBeforeDelete);
+        };
         // A HyperLogLog keeps an earlier value as a layer under the later ones.
         let is_layer = |it: &&Write| shown.has_layers() && it.change == Change::Value(name.0);
         let layer = self.unseen(name).filter(is_layer).map(|it| it.stamp).min();
@@ -242,6 +244,20 @@ impl Comparison<'_> {
         survives.then_some(Case::WriteBeforeDelete)
     }
 
+    /// Whether only the oracle shows an expired value, because a client has changed the expiry of an
+    /// older, unseen value that had survived it in the clusters.
+    fn is_revived_in_oracle(&self, name: &Name) -> bool {
+        let Some((_, written)) = self.oracle.value(name) else { return false };
+        let mut ends =
+            self.writes(name).filter(|it| it.stamp >= written).filter_map(Write::expires_at);
+        let is_changed_after = |at: u64| {
+            let mut changes = self.writes(name).filter(|it| matches!(it.change, Change::Expiry(_)));
+            changes.any(|it| it.stamp > expiry_stamp(at) && (self.follows_return)(it.stamp))
+        };
+        self.unseen(name).any(|it| it.change == Change::Value(name.0) && it.stamp < written)
+            && ends.any(is_changed_after)
+    }
+
     fn expiry_case(&self, name: &Name) -> Option<Case> {
         // Whether another cluster's write can have ended an expiry that was set at this time.
         let is_changed = |set: &Write, fenced: Stamp| {
@@ -251,7 +267,16 @@ impl Comparison<'_> {
             })
         };
         let expiries = self.writes(name).filter(|write| write.expires_at().is_some());
-        if expiries.clone().any(|set| (self.is_unseen)(set.stamp) && is_changed(set, set.stamp)) {
+        // A removed expiry outlasts a delete only if that is another fenced cluster's.
+        let is_deleted_unseen = |persist: &Write| {
+            let mut deletes = self.unseen(name).filter(|it| it.change == Change::Removal);
+            persist.change == Change::Expiry(0)
+                && deletes
+                    .any(|it| it.stamp > persist.stamp && it.stamp.cluster != persist.stamp.cluster)
+        };
+        if expiries.clone().any(|set| (self.is_unseen)(set.stamp) && is_changed(set, set.stamp))
+            || self.unseen(name).any(is_deleted_unseen)
+        {
             return Some(Case::ExpiryBeforeChange);
         }
         if self.changes_passed_expiry(name) {

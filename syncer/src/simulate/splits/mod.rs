@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn rare_merges_of_expiries_equal_the_oracle() {
-        for seed in [2481, 4608, 5298, 5564] {
+        for seed in [2481, 4608, 5298, 5564, 15_633] {
             assert_eq!(run(seed, false, None).map(drop), Ok(()), "seed {seed}");
         }
     }
