@@ -199,7 +199,14 @@ impl<'a> Regions<'a> {
             |id| own.homes().iter().any(|home| self.cut_off_ms(id, &home.namespace).is_some());
         let fencing = self.others(id).filter(|other| other.has_fenced(id));
         let mut fencing = fencing.map(|other| other.map.cluster);
-        fencing.find(|other| own.has_fenced(*other) && is_cut_off(*other) && is_cut_off(id))
+        // A third cluster may have cut off both.
+        let has_taken = |other: ClusterId| {
+            own.homes().iter().any(|it| {
+                self.cut_off_ms(id, &it.namespace).is_some()
+                    && self.home(&it.namespace).is_some_and(|known| known.home.cluster == other)
+            })
+        };
+        fencing.find(|other| own.has_fenced(*other) && is_cut_off(*other) && has_taken(*other))
     }
 
     /// The assignment of a namespace: the greatest among the clusters that are not excluded.

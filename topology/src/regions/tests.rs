@@ -319,6 +319,43 @@ fn two_incomplete_copies_cannot_wait_for_a_third_one_that_is_being_rewound() {
 }
 
 #[test]
+fn two_clusters_that_have_each_taken_a_home_are_rivals() {
+    let [mut east, mut west] = healthy();
+    take_over(&mut west);
+    assign(&mut east, EAST, HomeState::Open);
+    east.map.peers[0].standing = Standing::Fenced;
+    for (at, epoch, cluster) in [(&mut east, 3, EAST), (&mut west, 2, WEST)] {
+        let (home, mut info) = (Home { epoch, cluster }, at.map.namespaces[0].clone());
+        (info.id, info.spec.name) = (NamespaceId(2), "carts".into());
+        let known = NamespaceHome { namespace: info.id, home, ..at.map.homes[0].clone() };
+        at.map.homes.push(known);
+        at.map.namespaces.push(info);
+        let status = json!({ "namespace": "carts", "home": home, "name": "", "state": "open" });
+        health(at).homes.push(from_value(status).unwrap());
+    }
+    health(&mut east).homes[1].cut_off.push(CutOff { cluster: WEST, at_ms: NOW_MS });
+    let regions = Regions::of([&east, &west]);
+    assert_eq!([EAST, WEST].map(|id| regions.rival(id)), [Some(WEST), Some(EAST)]);
+}
+
+#[test]
+fn two_clusters_that_the_home_has_cut_off_are_no_rivals() {
+    let (north_id, [mut east, mut west]) = (ClusterId(3), healthy());
+    let fenced = |id| PeerCluster { id, standing: Standing::Fenced, ..Default::default() };
+    take_over(&mut west);
+    assign(&mut east, WEST, HomeState::ReadOnly);
+    let mut north = east.clone();
+    (north.map.cluster, north.map.name) = (north_id, "north".into());
+    north.map.peers.push(fenced(EAST));
+    east.map.peers.push(fenced(north_id));
+    west.map.peers.push(fenced(north_id));
+    health(&mut west).homes[0].cut_off.push(CutOff { cluster: north_id, at_ms: 1 });
+    let regions = Regions::of([&east, &west, &north]);
+    assert!([EAST, north_id].iter().all(|id| regions.cut_off_ms(*id, "jobs").is_some()));
+    assert_eq!([EAST, north_id].map(|id| regions.rival(id)), [None; 2]);
+}
+
+#[test]
 fn writes_survive_once_every_standby_has_them_unless_the_cluster_has_rejoined() {
     let [mut east, _] = healthy();
     assert_eq!(History::of(&east.map, "jobs").risk(&east, "jobs", NOW_MS), None, "no home");
