@@ -32,8 +32,10 @@ fn clusters_converge_after_a_fenced_cluster_changed_an_expiry() {
 }
 
 #[test]
-fn a_persist_may_outlast_the_delete_of_another_fenced_cluster() {
-    assert_eq!(run(12_789, None), Ok(()));
+fn rare_results_of_fenced_writes_have_their_cases() {
+    for seed in [12_789, 18_036] {
+        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
+    }
 }
 
 #[test]

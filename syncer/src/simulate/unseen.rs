@@ -233,14 +233,19 @@ impl Comparison<'_> {
         let layer = self.unseen(name).filter(is_layer).map(|it| it.stamp).min();
         let written = layer.or(shown.register.as_ref().map(|it| it.stamp))?;
         let is_ended = |write: &Write| {
-            // The removal of a list element or of a pending entry wins against later writes too.
-            let is_permanent = matches!(name.0, Type::List | Type::Stream)
-                && write.element.is_some()
-                && write.change == Change::Removal;
             let end = write.expires_at().map_or(write.stamp, expiry_stamp).max(write.stamp);
-            is_permanent || (Self::ends(write, name) && end > written)
+            Self::ends(write, name) && end > written
         };
-        let survives = (self.is_unseen)(written) && self.writes(name).any(is_ended);
+        // The removal of a list element or of a pending entry wins against later writes too, also
+        // against those that change what has survived.
+        let is_permanent = |write: &Write| {
+            matches!(name.0, Type::List | Type::Stream)
+                && write.element.is_some()
+                && write.change == Change::Removal
+        };
+        let is_value = |write: &Write| write.element.is_some() && write.change != Change::Removal;
+        let survives = ((self.is_unseen)(written) && self.writes(name).any(is_ended))
+            || (self.unseen(name).any(is_value) && self.writes(name).any(is_permanent));
         survives.then_some(Case::WriteBeforeDelete)
     }
 
