@@ -168,9 +168,21 @@ fn element_delta(element: Element, origin: Origin, parts: Parts) -> Element {
 impl Effect {
     /// Whether it carries a value or a counter, and not only a removal or an expiry.
     pub fn adds_data(&self) -> bool {
+        let element = self.element();
+        element.register.as_ref().is_some_and(|it| it.value.is_some()) || !element.sums.is_empty()
+    }
+
+    /// The element, or the string of a metadata row.
+    pub fn element(&self) -> &Element {
         let (Effect::Head { head: Head { string: element, .. }, .. }
         | Effect::Element { element, .. }) = self;
-        element.register.as_ref().is_some_and(|it| it.value.is_some()) || !element.sums.is_empty()
+        element
+    }
+
+    /// The timestamps of the writes in the row.
+    pub fn write_stamps(&self) -> impl Iterator<Item = Stamp> {
+        let head = if let Effect::Head { head, .. } = self { Some(head) } else { None };
+        head.into_iter().flat_map(Head::key_write_stamps).chain(self.element().write_stamps())
     }
 
     /// The slot that decides which group it belongs to.

@@ -592,6 +592,12 @@ impl Element {
         self.resets.retain(|reset| !settled.contains(reset));
     }
 
+    /// The timestamps of the last writes to its value, its expiry and each counter total.
+    pub fn write_stamps(&self) -> impl Iterator<Item = Stamp> {
+        let registers = self.register.iter().map(|it| it.stamp);
+        registers.chain(self.expiry().map(|it| it.stamp)).chain(self.sums.iter().map(|it| it.stamp))
+    }
+
     /// The highest timestamp in it. The expiry of an expired value counts as one: a cluster that
     /// merges the tombstone advances its clock to that time, so the value never vanishes early.
     pub fn max_stamp(&self) -> Stamp {

@@ -301,6 +301,14 @@ impl Head {
             && self.versions.is_empty()
     }
 
+    /// The timestamps of the writes in the row, apart from its string.
+    pub fn key_write_stamps(&self) -> impl Iterator<Item = Stamp> {
+        let (claim, expiry) = (self.claim, self.expiry_register());
+        let stamps = [Some(self.floor.stamp), claim.map(|it| it.stamp), expiry.map(|it| it.stamp)];
+        // Cluster 0 marks a tombstone that was derived from an expiry.
+        stamps.into_iter().flatten().filter(|stamp| stamp.cluster.0 != 0)
+    }
+
     /// The highest timestamp in the row.
     pub fn max_stamp(&self) -> Stamp {
         let claim = self.claim.map_or(Stamp::ZERO, |claim| claim.stamp);

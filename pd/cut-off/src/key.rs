@@ -48,32 +48,6 @@ pub(super) struct KeyRows {
     elements: BTreeMap<(Type, Bytes), Element>,
 }
 
-/// The timestamps of the writes in a metadata row, apart from its string.
-fn head_stamps(head: &Head) -> impl Iterator<Item = Stamp> {
-    let stamps = [
-        Some(head.floor.stamp),
-        head.claim.map(|it| it.stamp),
-        head.expiry_register().map(|it| it.stamp),
-    ];
-    // Cluster 0 marks a tombstone that was derived from an expiry.
-    stamps.into_iter().flatten().filter(|stamp| stamp.cluster.0 != 0)
-}
-
-pub(super) fn element_stamps(element: &Element) -> impl Iterator<Item = Stamp> {
-    let registers =
-        element.register.iter().map(|it| it.stamp).chain(element.expiry().map(|it| it.stamp));
-    registers.chain(element.sums.iter().map(|it| it.stamp))
-}
-
-/// The timestamps of the writes in a row.
-pub(super) fn row_stamps(row: &Effect) -> impl Iterator<Item = Stamp> {
-    let (head, element) = match row {
-        Effect::Head { head, .. } => (Some(head), &head.string),
-        Effect::Element { element, .. } => (None, element),
-    };
-    head.into_iter().flat_map(head_stamps).chain(element_stamps(element))
-}
-
 impl KeyRows {
     pub(super) fn add(&mut self, row: Effect) {
         match row {
@@ -107,7 +81,7 @@ impl KeyRows {
     }
 
     pub(super) fn stamps(&self) -> impl Iterator<Item = Stamp> {
-        head_stamps(&self.head).chain(self.elements().flat_map(|(_, _, it)| element_stamps(it)))
+        self.head.key_write_stamps().chain(self.elements().flat_map(|(_, _, it)| it.write_stamps()))
     }
 
     /// The time of the last write or delete of which a row is left.

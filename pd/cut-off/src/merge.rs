@@ -4,7 +4,7 @@
 
 use super::edits::{Edits, word};
 use super::journal::{Entry, Journal, Kind, State, Write};
-use super::key::{Contents, KeyRows, element_stamps, payload};
+use super::key::{Contents, KeyRows, payload};
 use super::plan::{Decision, Reason, SavedKey};
 use super::record::{Op, Record};
 use flotilla_model::Type;
@@ -102,7 +102,7 @@ impl Merge<'_> {
                 row.is_none() && record.pushed_at().is_none_or(|it| it == record.stamp)
             }
             None | Some(Type::String | Type::Hash | Type::Set | Type::SortedSet) => {
-                row.is_none_or(|row| element_stamps(row).all(is_known))
+                row.is_none_or(|row| row.write_stamps().all(is_known))
             }
         }
     }

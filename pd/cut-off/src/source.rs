@@ -8,7 +8,6 @@
 use super::compare::Comparison;
 use super::continuity::Continuity;
 use super::coverage::Coverage;
-use super::key::row_stamps;
 use super::new_file::{NewFile, cannot_write};
 use super::nodes::{GroupSnapshot, Nodes, Reader};
 use super::record;
@@ -183,7 +182,7 @@ impl<'a> Source<'a> {
         let mut scan = rows.scan_changed(basis.zip(self.missing)).await?;
         loop {
             let is_cut_off =
-                |row: &Effect| row_stamps(row).any(|it| !self.has_arrived(row.slot(), it));
+                |row: &Effect| row.write_stamps().any(|it| !self.has_arrived(row.slot(), it));
             let report = || progress(file.records, None, self.diverged.namespace);
             let keys = next_keys(&mut scan, &mut last, is_cut_off, report).await?;
             if keys.is_empty() {
@@ -236,7 +235,7 @@ impl<'a> Source<'a> {
                 next = rest;
                 loop {
                     let was_shared =
-                        |row: &Effect| row_stamps(row).any(|it| coverage.had(row.slot(), it));
+                        |row: &Effect| row.write_stamps().any(|it| coverage.had(row.slot(), it));
                     let report = || progress(file.records, None, self.diverged.namespace);
                     let keys = next_keys(&mut scan, &mut last, was_shared, report).await?;
                     if keys.is_empty() {
