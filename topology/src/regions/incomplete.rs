@@ -2,7 +2,7 @@
 
 use super::remedy::Steps;
 use super::{Action, Answer, Defect, Question, Regions};
-use crate::api::IncompleteGroup;
+use crate::api::{ClusterStatus, IncompleteGroup};
 use crate::ids::ClusterId;
 
 impl Regions<'_> {
@@ -38,17 +38,11 @@ impl Regions<'_> {
         if !all.iter().any(is_incomplete) || defects().any(|it| it.is_none()) {
             return None;
         }
-        // Linked copies that are only incomplete refill each other, unless they wait for a third
-        // one, which waits for a whole copy.
-        let awaits_rewind = |id: &ClusterId| {
-            let condition = self.condition(*id, namespace);
-            [Defect::LostState, Defect::Rewinding].iter().any(|it| condition.has(*it))
-                && ![Defect::CutOff, Defect::Fenced].iter().any(|it| condition.has(*it))
-        };
-        if defects().filter(|it| *it == Some(Defect::Incomplete)).count() > 1
-            && !all.iter().any(awaits_rewind)
-        {
-            return None;
+        // Linked copies that are only incomplete refill each other.
+        let mut linked = Vec::from_iter(self.statuses.values().copied());
+        linked.retain(|it| self.defect(it.map.cluster, namespace) == Some(Defect::Incomplete));
+        if linked.len() > 1 {
+            return self.unblock_refill(&linked, namespace);
         }
         if let Some(down) = all.iter().find(|id| !self.runs(**id)) {
             return Some(Steps::Do(Some(self.name(*down)), None));
@@ -62,6 +56,21 @@ impl Regions<'_> {
         Some(match all.iter().filter(has_all).collect::<Vec<_>>()[..] {
             [only] => Steps::Fallback(Action::Failover(self.name(*only), Vec::new())),
             _ => Steps::Choose,
+        })
+    }
+
+    /// The next fence, if incomplete copies wait for a cluster that must first be rewound to a whole
+    /// copy. None of them waits for a cluster that it has cut off.
+    fn unblock_refill(&self, copies: &[&ClusterStatus], namespace: &str) -> Option<Steps> {
+        let awaits_rewind = |own: &&&ClusterStatus| {
+            let (id, condition) = (own.map.cluster, self.condition(own.map.cluster, namespace));
+            (own.cut_off_ms(id, namespace).is_some() || condition.has(Defect::Rewinding))
+                && !condition.has(Defect::CutOff)
+        };
+        self.statuses.values().filter(awaits_rewind).find_map(|third| {
+            let at = copies.iter().find(|it| !it.has_fenced(third.map.cluster))?;
+            let fence = Action::FenceAt(third.map.name.clone(), at.map.name.clone());
+            Some(Steps::Do(None, Some(fence)))
         })
     }
 

@@ -38,6 +38,8 @@ pub enum Action {
     SlowWriters(String, String),
     /// Follow the remedies that lose no acknowledged write.
     Recover,
+    /// Let the second cluster stop waiting for the first.
+    FenceAt(String, String),
 }
 
 impl Action {
@@ -56,6 +58,7 @@ impl Action {
             Action::Rejoin(name) => add(&["link", "rejoin", name]),
             Action::Recover => add(&["recover"]),
             Action::Fence(name) => add(&["link", "fence", name]),
+            Action::FenceAt(name, at) => add(&["link", "fence", name, "--cluster", at]),
             Action::DropLease(name, at) => {
                 add(&["namespace", "home", name, at, "--manual", "--force"])
             }

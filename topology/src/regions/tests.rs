@@ -299,7 +299,7 @@ fn an_incomplete_home_awaits_its_refill_and_gives_way_only_if_it_has_nothing() {
 }
 
 #[test]
-fn two_incomplete_copies_cannot_wait_for_a_third_one_that_is_being_rewound() {
+fn two_incomplete_copies_are_advised_to_fence_a_third_one_that_waits_for_a_whole_copy() {
     let [mut east, mut west] = healthy();
     let mut north = west.clone();
     (north.map.cluster, north.map.name) = (ClusterId(3), "north".into());
@@ -310,12 +310,25 @@ fn two_incomplete_copies_cannot_wait_for_a_third_one_that_is_being_rewound() {
     for copy in [&mut east, &mut west] {
         copy.facts.incomplete = vec![IncompleteGroup::new(GROUP, false)];
     }
-    let needs_choice =
-        |north: &Status| Regions::of([&east, &west, north]).crises()[0].remedy.needs_choice;
-    assert!(!needs_choice(&north));
+    let action = |all: [&Status; 3]| Regions::of(all).crises()[0].remedy.action.clone();
+    assert_eq!(action([&east, &west, &north]), None);
     north.map.homes[0].discard =
         Some(Discard { incarnation: north.map.incarnation, cut_off_ms: 1 });
-    assert!(needs_choice(&north));
+    let fence_at = |name: &str| Some(Action::FenceAt("north".into(), name.into()));
+    assert_eq!(action([&east, &west, &north]), fence_at("east"));
+
+    let mut ahead = east.clone();
+    ahead.map.peers.push(PeerCluster { id: north.map.cluster, ..Default::default() });
+    health(&mut ahead).homes[0].cut_off.push(CutOff { cluster: north.map.cluster, at_ms: NOW_MS });
+    let failback = Some(Action::Failback("north".into()));
+    assert_eq!(action([&ahead, &west, &north]), failback, "east does not wait for north");
+
+    let fenced =
+        PeerCluster { id: north.map.cluster, standing: Standing::Fenced, ..Default::default() };
+    east.map.peers.push(fenced.clone());
+    assert_eq!(action([&east, &west, &north]), fence_at("west"));
+    west.map.peers.push(fenced);
+    assert_eq!(action([&east, &west, &north]), None);
 }
 
 #[test]

@@ -110,6 +110,7 @@ fn a_remedy_that_can_lose_a_write_is_left_to_the_operator() {
         Action::Failover("west".into(), vec![]),
         Action::ForcedFailover("west".into(), vec![]),
         Action::Fence("east".into()),
+        Action::FenceAt("east".into(), "west".into()),
         Action::DropLease("jobs".into(), "west".into()),
         Action::DropStrict("jobs".into(), "west".into()),
         Action::Sync("jobs".into(), "west".into()),
