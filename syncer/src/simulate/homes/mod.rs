@@ -610,6 +610,11 @@ mod tests {
     }
 
     #[test]
+    fn a_failback_ends_although_no_peer_could_vet_its_source() {
+        assert_eq!(run(18_296, None, None).map(drop), Ok(()));
+    }
+
+    #[test]
     fn wrong_rules_for_homes_are_found() {
         for (flaw, invariant) in [
             (Flaw::HomeOpensEarly, "one_writer"),

@@ -70,7 +70,13 @@ pub(crate) fn open_full_sync(
 ) -> io::Result<Option<String>> {
     let (ours, local) = (HomeRow::read(view)?, LocalRow::read(view)?);
     let is_vetted = cut.home.as_ref().is_some_and(|theirs| theirs.discarded_ms >= VETTED_MS);
-    if !is_vetted && needs_vetting(view, moment, (cut.origin, cut.group), cut.slots)? {
+    // A third cluster that never knew the source's group cannot vet it, but has gone on with it.
+    let is_taken_in =
+        local.rewinding && cut.heard.iter().any(|it| it.origin.cluster != context.origin.cluster);
+    if !is_vetted
+        && !is_taken_in
+        && needs_vetting(view, moment, (cut.origin, cut.group), cut.slots)?
+    {
         return Ok(Some(refusal::cut_off("sending")));
     }
     if local.is_cut_off() {
