@@ -79,7 +79,7 @@ pub use limits::{COMMAND_BYTES_MAX, STEP_BYTES_MAX, VALUE_BYTES_MAX, WRITE_BYTES
 pub use merge::chunked_strings::MissingBase;
 pub use merge::digest::{KeyDigest, SlotDigest, digest, key_digests, visible_keys};
 pub use merge::large_writes;
-pub use merge::rejoin::{RejoinCursor, SurvivorRange, cover};
+pub use merge::rejoin::{RejoinCursor, SurvivorRange, cover, cover_except};
 pub use merge::rewind::rewind;
 pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_state};
 pub use metered::{HELD_BYTES_MAX, MeteredRows};

@@ -5,7 +5,8 @@
 //! * if it is of a later incarnation than the other copy knows, or of a namespace that was created
 //!   again since;
 //! * if a wipe, a restore or a rewind of the write's cluster lies between the two, and the other
-//!   copy has not heard from that cluster since.
+//!   copy has not heard from that cluster since;
+//! * if it was taken over from a copy that had lost the write's slot.
 
 use flotilla_base::flaws::{self, LaterFlaw};
 use flotilla_group::sync::cursor::SourceGroup;
@@ -74,6 +75,9 @@ impl Coverage<'_> {
         }
         if flaws::has_later(LaterFlaw::WatermarkOfAnyIncarnation) {
             return holder.had(slot, stamp);
+        }
+        if holder.skips(slot, stamp) {
+            return false;
         }
         let origins = self.thirds.iter().filter(|it| it.origin.cluster == cluster);
         let gaps = origins.filter(|it| it.slots.contains(slot)).flat_map(|it| &it.gaps);

@@ -7,6 +7,8 @@ use flotilla_group::sync::cursor;
 
 /// The chance of the repair at each step, in percent.
 const REPAIR_PERCENT: usize = 2;
+/// The same for the cold start of a peer during the refill, in every second such history.
+const RESTART_PERCENT: usize = 3;
 
 /// Whether a seed has such a history, if it has no fences: one in five does.
 pub(super) fn is_used_by(seed: u64) -> bool {
@@ -20,6 +22,7 @@ impl World {
         let mut world = World::new(seed, trace);
         world.any_write = Some(Workload::new(&mut world.rng));
         world.awaits_repair = true;
+        world.may_restart = (0..world.clusters.len()).filter(|_| seed.is_multiple_of(2)).collect();
         (world.profile.fences == 0 && world.profile.dead.is_none()).then_some(world)
     }
 
@@ -28,6 +31,11 @@ impl World {
     pub(super) fn step_refill(&mut self) {
         if self.has_incomplete_copy() {
             self.advance_fallbacks();
+            if !self.may_restart.is_empty() && self.rng.chance(RESTART_PERCENT) {
+                let cluster = self.rng.pick(&self.may_restart);
+                self.log(|| format!("cluster {cluster} starts cold"));
+                (0..self.clusters[cluster].len()).for_each(|it| self.start_cold((cluster, it)));
+            }
         } else if self.awaits_repair && self.rng.chance(REPAIR_PERCENT) {
             let cluster = self.rng.roll(self.clusters.len());
             let key = KEYS[self.rng.roll(self.profile.keys)];
@@ -39,6 +47,8 @@ impl World {
             self.tick(at);
             self.carry_over(|route| route.from == cluster);
             self.repair(cluster, key);
+            // Its log no longer leads to its rows.
+            self.may_restart.retain(|it| *it != cluster);
             (self.awaits_repair, self.links_refill) = (false, true);
         }
     }

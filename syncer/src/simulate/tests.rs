@@ -39,6 +39,11 @@ fn rare_results_of_fenced_writes_have_their_cases() {
 }
 
 #[test]
+fn a_refilled_copy_drops_a_deleted_layer_that_a_late_write_has_continued() {
+    assert_eq!(run(18_097, None), Ok(()));
+}
+
+#[test]
 fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
     let broken = flaws::with_later(flaws::LaterFlaw::RemovedExpiryRejoins, || run(576, None));
     assert_eq!(broken.unwrap_err().invariant, "equals_model");

@@ -135,6 +135,8 @@ pub struct World {
     pub(super) has_consumers: bool,
     /// Whether a repair is yet to come, in a history of `refills`.
     pub(super) awaits_repair: bool,
+    /// The clusters that may start cold during a refill.
+    pub(super) may_restart: Vec<usize>,
     /// Whether a repair has dropped rows, and the links ask for the refill.
     pub(super) links_refill: bool,
     /// The format level to which the clusters rise during the history.
@@ -239,6 +241,7 @@ impl World {
             any_write: None,
             has_consumers: false,
             awaits_repair: false,
+            may_restart: Vec::new(),
             links_refill: false,
             upgrade: None,
             now_ms: 10,

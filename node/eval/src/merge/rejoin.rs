@@ -49,14 +49,35 @@ pub fn cover(
     coverage: &SurvivorRange<'_>,
     budget: &mut usize,
 ) -> io::Result<Option<RejoinCursor>> {
+    cover_except(txn, coverage, budget, &|_, _| false)
+}
+
+/// As [`cover`], for a cluster whose log is still shipped. It keeps a counter total or a layer whose
+/// last write `is_in_flight`, because that write brings all of it to the other clusters.
+///
+/// # Panics
+/// In a namespace that is not synced.
+pub fn cover_except(
+    txn: &mut Txn<'_>,
+    coverage: &SurvivorRange<'_>,
+    budget: &mut usize,
+    is_in_flight: &dyn Fn(Slot, Stamp) -> bool,
+) -> io::Result<Option<RejoinCursor>> {
     assert!(txn.is_synced(), "only synced namespaces rejoin after a fence");
+    let had_of = |slot: Slot, element: &Element| {
+        let totals = element.sums.iter().map(|sum| (sum.start, sum.stamp));
+        let spans = totals.chain(if element.has_layers() { element.spans() } else { Vec::new() });
+        let kept = Vec::from_iter(spans.filter(|it| is_in_flight(slot, it.1)).map(|it| it.0));
+        move |stamp| (coverage.had)(slot, stamp) && !kept.contains(&stamp)
+    };
     let theirs: BTreeMap<Bytes, &Effect> =
         coverage.effects.iter().map(|effect| (row_of(effect), effect)).collect();
     let (heads, left) = rows(txn, &coverage.heads, budget)?;
     for (row, _) in heads {
         let RowKey::Head { slot, key } = keys::decode(&row).map_err(corrupt)? else { continue };
         let key = txn.load_metadata(slot, &key)?;
-        cover_head(txn, key, theirs.get(&row).copied(), |stamp| (coverage.had)(slot, stamp))?;
+        let had = had_of(slot, &key.head.string);
+        cover_head(txn, key, theirs.get(&row).copied(), had)?;
     }
     if let Some(next) = left {
         txn.update_indexes()?;
@@ -71,7 +92,7 @@ pub fn cover(
         };
         let before = txn.read_element(&value)?;
         let theirs = element_of(theirs.get(&row).copied());
-        let had = |stamp| (coverage.had)(slot, stamp);
+        let had = &had_of(slot, &before);
         let mut after = before.next_to(theirs, had);
         if after.has_expiry() && !flaws::has_later(LaterFlaw::RemovedExpiryRejoins) {
             after.drop_unpassed_expiries(theirs, txn.context.forgotten_ms, had);

@@ -53,7 +53,7 @@ use crate::sync::full::import_request::{ImportResult, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, settle};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{batch, cursor, enable, incarnation, lost_histories, reconcile};
+use crate::sync::{batch, cursor, enable, incarnation, incomplete, lost_histories, reconcile};
 use flotilla_eval::admission::DISK_FULL;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
@@ -367,6 +367,7 @@ impl Leader {
                         Some(known) if known.version >= set.version => known,
                         known => {
                             let set = set.after(known, &cursor::read_view(&view)?);
+                            incomplete::note_fences(&mut view, moment, &set)?;
                             view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
                             set
                         }

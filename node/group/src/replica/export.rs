@@ -25,8 +25,9 @@ use crate::sync::home::{HomeRow, LocalRow};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
-use crate::sync::lost_histories::LostHistories;
+use crate::sync::lost_histories::{LOST, LostHistories};
 use crate::sync::receipts::history_at;
+use crate::sync::rollback_detection;
 use bytes::Bytes;
 use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
@@ -130,8 +131,12 @@ impl SyncSnapshots {
         }
         let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
-        if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::THREE {
+        if group.policy.get().shipped_level < FormatLevel::THREE {
             state.histories.clear();
+        } else if peer == ClusterId(0) {
+            // A tool may be too old to read any, but a failback must save the skipped writes.
+            let has_home = state.home.is_some();
+            state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
         }
         if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::FIVE {
             // An earlier release cannot read the holes, and would rewind to this snapshot.
@@ -276,7 +281,7 @@ pub fn snapshot_meta(
     let cursors = cursor::read_view(&view)?;
     let mut vector = version_vector(&cursors, context.slots);
     // The group's own entry is the id of its history, see `sync::receipts`.
-    let history = Some(crate::sync::rollback_detection::current_id(&view)?).filter(|id| id.0 > 0);
+    let history = Some(rollback_detection::current_id(&view)?).filter(|id| id.0 > 0);
     vector.extend(history.map(|id| (context.origin.cluster, context.stamp(id))));
     // Also those of live clusters, which the receiver may fence before the full sync ends.
     let histories = cursors.iter().map(|(source, cursor)| (*source, history_at(cursor, source.0)));
@@ -295,6 +300,8 @@ pub fn snapshot_meta(
         home: HomeRow::read(&view)?.map(Box::new),
         histories: histories.collect(),
     };
+    rollback_detection::add_gaps(&view, &mut cut)?;
+    incomplete::screen::add_doubtful_slots(&view, &mut cut)?;
     LostHistories::read(&view)?.add_to(&mut cut);
     Ok(cut)
 }

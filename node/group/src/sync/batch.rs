@@ -208,6 +208,12 @@ fn finish_entry(
     }
     let mut view = View::new(rows, &mut proposer.overlay);
     receipts::cursor_moved(&mut view, source, cursor.as_ref(), &next)?;
+    incomplete::tombstones::note_batch(
+        &mut view,
+        context,
+        batch,
+        (cursor.as_ref(), &contents.effects),
+    )?;
     if first {
         import::abort_superseded(&mut view, source, batch.source_slots)?;
     }

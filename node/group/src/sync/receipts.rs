@@ -23,6 +23,7 @@ use crate::messages::marks::{Arrival, ArrivalRequest};
 use crate::messages::sync::VECTOR_MAX;
 use crate::messages::token::WriteMark;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
+use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::rollback_detection::GAPS_MAX;
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::{home, incarnation, incomplete, live_set, succession};
@@ -131,6 +132,24 @@ fn vector_entry(cursor: &Cursor, of: ClusterId) -> Option<Hlc> {
 /// The id of the source's history at a cursor.
 pub(crate) fn history_at(cursor: &Cursor, origin: Origin) -> Hlc {
     vector_entry(cursor, origin.cluster).unwrap_or_default()
+}
+
+/// The third clusters whose writes a snapshot's watermarks may skip although this group has them:
+/// the snapshot has followed them into a history that this group has not. After a rollback, only a
+/// group that had none of the lost writes does that.
+pub(crate) fn unfollowed(
+    cursors: &Cursors,
+    context: &GroupContext,
+    cut: &SyncSnapshotMeta,
+) -> BTreeSet<ClusterId> {
+    let is_followed = |source: SourceGroup| {
+        let ours = cursors.get(&source).map(|cursor| history_at(cursor, source.0));
+        let theirs = cut.histories.iter().find(|(of, _)| *of == source).map(|(_, id)| *id);
+        ours.zip(theirs).is_some_and(|(ours, theirs)| theirs <= ours && ours != UNKNOWN_HISTORY)
+    };
+    let heard = cut.heard.iter().filter(|it| it.slots.intersects(&context.slots));
+    let unfollowed = heard.filter(|it| !is_followed((it.origin, it.group)));
+    unfollowed.map(|it| it.origin.cluster).filter(|it| *it != context.origin.cluster).collect()
 }
 
 /// Must be called in the entry that replaces the cursor `old` with `new`.

@@ -20,13 +20,16 @@ impl World {
         if self.rng.chance(20) {
             return;
         }
-        for at in self.groups() {
-            let clock = self.clock(at);
-            let group = &mut self.clusters[at.0][at.1];
-            group.commit_all(&mut self.rng);
-            group.roll_back(group.log.len(), clock, &mut self.rng);
-            group.elect(&mut self.rng, 0);
-        }
+        self.groups().into_iter().for_each(|at| self.start_cold(at));
+    }
+
+    /// Restarts all replicas of a group, which loses nothing.
+    pub(in crate::simulate) fn start_cold(&mut self, at: (usize, usize)) {
+        let clock = self.clock(at);
+        let group = &mut self.clusters[at.0][at.1];
+        group.commit_all(&mut self.rng);
+        group.roll_back(group.log.len(), clock, &mut self.rng);
+        group.elect(&mut self.rng, 0);
     }
 
     /// Whether a further fence may begin. During a refill it could cut off the last whole copy.

@@ -2,15 +2,22 @@
 
 use super::{files, flip, missing, newest_log, used, value, write};
 use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text, refuses};
+use std::ops::Range;
 use std::path::Path;
 
 const KEYS: usize = 2000;
+const LATER_KEYS: Range<usize> = KEYS..2 * KEYS;
+const THREE_REGIONS: &[&str] = &["--datacenters", "east,west,north"];
 const STRICT: &[&str] = &["--auto", "--wait-regions", "1", "--strict"];
 const WAITING: &[&str] = &["--auto", "--wait-regions", "1"];
 
 /// Two regions with the keys and a consumer group. With a `policy`, east is the home.
 fn filled(policy: Option<&[&str]>) -> Demo {
-    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--witness"]);
+    filled_with(&["--witness"], policy)
+}
+
+fn filled_with(flags: &[&str], policy: Option<&[&str]>) -> Demo {
+    let demo = Demo::start(&[&["--nodes", "1", "--partitions", "1"], flags].concat());
     if let Some(policy) = policy {
         demo.moves_home(&[&["namespace", "home", "default", "east"], policy].concat());
     }
@@ -23,10 +30,16 @@ fn filled(policy: Option<&[&str]>) -> Demo {
 }
 
 fn has_all_keys(demo: &Demo, region: &str, node: usize) {
+    has_keys(demo, region, node, 0..KEYS);
+}
+
+fn has_keys(demo: &Demo, region: &str, node: usize, keys: Range<usize>) {
     let mut redis = demo.redis(region, node);
-    eventually(&format!("{region} has all keys"), || match missing(&mut redis, 0..KEYS).len() {
-        0 => Ok(()),
-        count => Err(format!("{count} are missing: {}", output_text(&demo.tool(&["status"])))),
+    eventually(&format!("{region} has all keys"), || {
+        match missing(&mut redis, keys.clone()).len() {
+            0 => Ok(()),
+            count => Err(format!("{count} are missing: {}", output_text(&demo.tool(&["status"])))),
+        }
     });
 }
 
@@ -39,13 +52,18 @@ fn becomes_healthy(demo: &Demo) {
 
 /// Kills a region's node and damages a block of its rows, and an old log entry that could replace it.
 fn damage(demo: &Demo, region: &str) {
+    damage_at(demo, region, 1);
+}
+
+/// The same for the block after this many thirds of the rows.
+fn damage_at(demo: &Demo, region: &str, thirds: u64) {
     demo.does(&["namespace", "snapshot", "default", "--cluster", region]);
     demo.ctl(&["kill", &format!("{region}-n1")]);
     let dir = Path::new(&demo.state).with_file_name(format!("demo/data/{region}-n1"));
     // RocksDB compacts the flushed file at once. The kill can leave both the input and the output,
     // and only one of them is in use.
     let tables = files(&dir.join("data"), ".sst");
-    let offset = tables.iter().map(|table| used(table)).max().unwrap() / 3;
+    let offset = tables.iter().map(|table| used(table)).max().unwrap() * thirds / 3;
     for table in tables.iter().filter(|table| used(table) > offset) {
         flip(table, offset, 3);
     }
@@ -244,5 +262,110 @@ fn only_an_operator_chooses_between_an_incomplete_home_and_an_older_copy() {
     demo.is_protected("west");
     has_all_keys(&demo, "east", 0);
     assert_eq!(demo.redis("east", 0).call(&["GET", "later"]), "1");
+    demo.stop();
+}
+
+/// Repairs different slots in east, which is the home, and in north.
+fn repair_east_and_north(demo: &Demo) -> [Process; 2] {
+    [("east", 1), ("north", 2)].map(|(region, thirds)| {
+        damage_at(demo, region, thirds);
+        repair(demo, region);
+        start(demo, region)
+    })
+}
+
+fn recovers_all_keys(demo: &Demo, west_node: usize) {
+    demo.status_says("Run `flotilla link rejoin west`");
+    demo.does(&["recover", "--yes", "--out", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    for (region, node) in [("east", 0), ("west", west_node), ("north", 0)] {
+        has_all_keys(demo, region, node);
+    }
+    demo.verify_equal();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn two_incomplete_copies_are_refilled_once_an_empty_third_has_rejoined() {
+    let _machine = light();
+    let demo = filled_with(THREE_REGIONS, Some(&[]));
+    has_all_keys(&demo, "north", 0);
+    demo.ctl(&["add-node", "west"]);
+    demo.ctl(&["kill", "west-n1"]);
+    let _nodes = repair_east_and_north(&demo);
+    recreate_west(&demo);
+    demo.does_when_possible(&["member", "remove", "west-n1", "--cluster", "west"]);
+    recovers_all_keys(&demo, 1);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn two_incomplete_copies_refill_each_other_once_they_have_fenced_an_older_third() {
+    let _machine = light();
+    let demo = filled_with(THREE_REGIONS, Some(&[]));
+    has_all_keys(&demo, "north", 0);
+    demo.copy_west();
+    demo.restart_west();
+    write(&mut demo.redis("east", 0), LATER_KEYS);
+    has_keys(&demo, "west", 0, LATER_KEYS);
+    demo.verify_equal();
+    demo.restore_west();
+    let _nodes = repair_east_and_north(&demo);
+    demo.ctl(&["restart", "west"]);
+    for region in ["east", "north"] {
+        demo.status_says(&format!("Run `flotilla link fence west --cluster {region}`"));
+        demo.does(&["link", "fence", "west", "--cluster", region]);
+    }
+    has_keys(&demo, "east", 0, 0..LATER_KEYS.end);
+    recovers_all_keys(&demo, 0);
+    demo.stop();
+}
+
+/// Three regions, of which only east, now isolated, has all of the later keys: north never got them,
+/// and has refilled west.
+fn refilled_by_a_lagging_peer(policy: Option<&[&str]>) -> (Demo, Process) {
+    let demo = filled_with(THREE_REGIONS, policy);
+    has_all_keys(&demo, "north", 0);
+    demo.ctl(&["cut", "east", "north"]);
+    write(&mut demo.redis("east", 0), LATER_KEYS);
+    has_keys(&demo, "west", 0, LATER_KEYS);
+    demo.ctl(&["isolate", "east"]);
+    let west = drop_rows(&demo, "west");
+    has_all_keys(&demo, "west", 0);
+    assert!(!missing(&mut demo.redis("west", 0), LATER_KEYS).is_empty());
+    (demo, west)
+}
+
+#[test]
+fn a_fenced_region_brings_back_the_writes_that_no_peer_could_refill() {
+    let _machine = light();
+    let (demo, _west) = refilled_by_a_lagging_peer(None);
+    for region in ["west", "north"] {
+        demo.does(&["link", "fence", "east", "--cluster", region]);
+    }
+    eventually("north has reconciled with west", || {
+        let count = missing(&mut demo.redis("north", 0), LATER_KEYS).len();
+        (count < LATER_KEYS.len() / 2).then_some(()).ok_or(format!("{count} are missing"))
+    });
+    demo.ctl(&["heal"]);
+    demo.does(&["link", "rejoin", "east"]);
+    for region in ["east", "west", "north"] {
+        has_keys(&demo, region, 0, 0..LATER_KEYS.end);
+    }
+    demo.stop();
+}
+
+#[test]
+fn a_failback_saves_the_writes_that_no_peer_could_refill() {
+    let _machine = light();
+    let (demo, _west) = refilled_by_a_lagging_peer(Some(&[]));
+    demo.does(&["failover", "--to", "north", "--force"]);
+    demo.ctl(&["heal"]);
+    let failback = fail_back(&demo, "east");
+    assert!(failback.status.success(), "{}", output_text(&failback));
+    demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    for region in ["east", "west", "north"] {
+        has_keys(&demo, region, 0, 0..LATER_KEYS.end);
+    }
     demo.stop();
 }

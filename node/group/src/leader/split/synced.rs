@@ -62,6 +62,7 @@ impl Leader {
         let (context, frozen) = (&self.context, inherited.clock);
         let mut view = View::new(rows, &mut self.run.overlay);
         drop_other_sources(&mut view, context.slots)?;
+        incomplete::tombstones::keep_slots(&mut view, context.slots)?;
         let vector = cursor::version_vector(&cursor::read_view(&view)?, context.slots);
         let live = LiveSet::read(&view)?.unwrap_or_default().live;
         for (row, value) in inherited.rows.iter().filter(|it| it.0.starts_with(&[keys::LINK_FLOOR]))

@@ -13,7 +13,7 @@ use crate::sync::home::{LocalRow, Moment, rewind};
 use crate::sync::incomplete::screen::Screen;
 use crate::sync::incomplete::tombstones::{self, Retraction};
 use crate::sync::live_set::{self, LiveSet};
-use crate::sync::lost_histories::{self, LostHistories};
+use crate::sync::lost_histories::{self, LostHistories, Merged};
 use crate::sync::{batch, home, incarnation, incomplete, receipts, reconcile};
 use bytes::Bytes;
 use flotilla_base::flaws::{self, Flaw};
@@ -99,6 +99,7 @@ pub(crate) fn evaluate(
             };
             end_full_sync(&mut view, row)?;
             let earlier = cursor::read_view(&view)?;
+            let holes = incomplete::Mark::read(&view)?.unwrap_or_default().holes;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
             if proposer.policy.level >= FormatLevel::FIVE {
                 reconcile::defer_watermarks(&mut view, &open)?;
@@ -128,7 +129,8 @@ pub(crate) fn evaluate(
                 cut.home.as_deref(),
             )?;
             home::forget_accepted_loss(&mut view, context, &earlier)?;
-            lost_histories::follow(&mut view, context, moment, Some((cut, &earlier)))?;
+            let merged = Merged { cut, cursors: &earlier, holes: &holes };
+            lost_histories::follow(&mut view, context, moment, Some(merged))?;
             // The source's GC horizon now applies here too: its rows no longer show what it has
             // collected.
             proposer.forget(rows, cut.forgotten_ms)?;
@@ -185,9 +187,9 @@ fn open(
     let opened = OpenFullSync { id, cut: reconcile::opened(&view, cut.clone())? };
     view.put(row, opened.encode(), Parts::NONE);
     tombstones::settle(&mut view, context)?;
-    tombstones::open_full_sync(&mut view, cut)?;
+    tombstones::open_full_sync(&mut view, context, cut)?;
     let covers = incarnation::needs_full_sync(&view, cut.origin.cluster)?
-        || tombstones::retraction(&view, cut)?.is_some();
+        || tombstones::retraction(&view, context, cut)?.is_some();
     let verdict = if covers { ImportResult::Covers } else { ImportResult::Done };
     Ok(StepResult::Entry { origin: cut.origin, last: Stamp::ZERO, verdict })
 }
@@ -217,15 +219,18 @@ fn merge_ranges(
     let view = View::new(rows, &mut proposer.overlay);
     let rewinds = LocalRow::read(&view)?.rewinding;
     let rejoins = incarnation::needs_full_sync(&view, cut.origin.cluster)?;
-    let only = if rejoins { None } else { tombstones::retraction(&view, cut)? };
-    let (admitted, rule): (_, RangeRule) = match rewinds {
+    let only = if rejoins { None } else { tombstones::retraction(&view, context, cut)? };
+    let is_in_flight = |slot, stamp: Stamp| {
+        !rejoins && stamp.cluster == context.origin.cluster && !cut.had(slot, stamp)
+    };
+    let (admitted, rule): (_, RangeRule<'_>) = match rewinds {
         true => {
-            (admit(context, proposer, rows, wall_ms, cut.origin, &effects)?, flotilla_eval::rewind)
+            (admit(context, proposer, rows, wall_ms, cut.origin, &effects)?, &flotilla_eval::rewind)
         }
-        false => {
-            let source = (cut.origin, Some(cut));
-            (chunk(context, proposer, rows, wall_ms, source, &effects)?, flotilla_eval::cover)
-        }
+        false => (
+            chunk(context, proposer, rows, wall_ms, (cut.origin, Some(cut)), &effects)?,
+            &|txn, range, budget| flotilla_eval::cover_except(txn, range, budget, &is_in_flight),
+        ),
     };
     match admitted {
         StepResult::Entry { origin, last, .. } if rejoins || only.is_some() => {
@@ -238,8 +243,8 @@ fn merge_ranges(
 }
 
 /// What a rejoining group does with a whole row range of the source.
-type RangeRule =
-    fn(&mut Txn<'_>, &SurvivorRange<'_>, &mut usize) -> io::Result<Option<RejoinCursor>>;
+type RangeRule<'r> =
+    &'r dyn Fn(&mut Txn<'_>, &SurvivorRange<'_>, &mut usize) -> io::Result<Option<RejoinCursor>>;
 
 /// Applies a rule to these ranges, up to the limits of one step. `effects` holds all the source's
 /// rows in them. With `only`, the rule leaves all other rows alone.
@@ -248,7 +253,7 @@ fn each_range(
     proposer: &mut Proposer,
     rows: &dyn Rows,
     wall_ms: u64,
-    (cut, rule, only): (&SyncSnapshotMeta, RangeRule, Option<&Retraction>),
+    (cut, rule, only): (&SyncSnapshotMeta, RangeRule<'_>, Option<&Retraction>),
     (stretches, effects): (&[RangeRows], &[Effect]),
 ) -> io::Result<ImportResult> {
     let now = proposer.clock_at(wall_ms);
@@ -266,7 +271,7 @@ fn each_range(
         }
         let (here, others) = effects.split_at(here.len());
         effects = others;
-        if only.is_some_and(|it| !it.slots.iter().any(|slots| slots.contains(stretch.slot))) {
+        if only.is_some_and(|it| !it.has_slot(stretch.slot)) {
             continue;
         }
         let coverage = SurvivorRange {
@@ -349,9 +354,10 @@ fn end_full_sync(view: &mut View<'_>, row: Bytes) -> io::Result<()> {
     Ok(())
 }
 
-/// Aborts every full sync into the group.
-pub(crate) fn abort_all(view: &mut View<'_>) -> io::Result<()> {
-    all_open(view)?.into_iter().try_for_each(|(row, _)| end_full_sync(view, row))
+/// Aborts the full syncs from these source groups.
+pub(crate) fn abort(view: &mut View<'_>, is_from: impl Fn(SourceGroup) -> bool) -> io::Result<()> {
+    let mut open = all_open(view)?.into_iter().filter(|(_, source)| is_from(*source));
+    open.try_for_each(|(row, _)| end_full_sync(view, row))
 }
 
 /// Aborts the full syncs from clusters that are no longer accepted. When the group starts a new

@@ -69,10 +69,20 @@ pub struct SyncSnapshotMeta {
     /// The home row, if the namespace has a home.
     pub home: Option<Box<HomeRow>>,
     /// For each source group, the id of the history that its watermark belongs to.
-    /// Incarnation 0 lists the writes that the watermarks skip (see `sync::lost_histories`).
+    /// Incarnation 0 lists the writes that the watermarks skip (see `sync::lost_histories`), and
+    /// the snapshot's own origin has further lists of intervals.
     pub histories: Vec<(SourceGroup, Hlc)>,
     /// Set if the group is incomplete: the slots in which its watermarks may cover lost rows.
     pub holes: Option<Vec<SlotRange>>,
+}
+
+/// A list of intervals in a snapshot's `histories`, where earlier releases never look it up.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum IntervalList {
+    /// The gaps that some live peer has not passed. The group may lack writes that it made in them.
+    Gaps = 1,
+    /// The slots that may have deleted values (see `sync::incomplete`).
+    DoubtfulSlots = 2,
 }
 
 /// The timestamp up to which all writes of one source group have been received.
@@ -179,6 +189,16 @@ impl SyncSnapshotMeta {
             histories,
             holes,
         })
+    }
+
+    pub(crate) fn add_interval(&mut self, list: IntervalList, ends: [u64; 2]) {
+        self.histories.extend(ends.map(|end| ((self.origin, GroupId(list as u32)), Hlc(end))));
+    }
+
+    pub(crate) fn intervals(&self, list: IntervalList) -> Vec<[u64; 2]> {
+        let all =
+            self.histories.iter().filter(|(of, _)| *of == (self.origin, GroupId(list as u32)));
+        Vec::from_iter(all.map(|(_, end)| end.0)).as_chunks().0.to_vec()
     }
 
     /// The watermarks of one cluster's groups, in all its incarnations.

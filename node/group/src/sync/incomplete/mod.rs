@@ -37,6 +37,7 @@ use flotilla_base::flaws;
 use flotilla_model::keys;
 use flotilla_model::view::View;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use std::io;
@@ -107,7 +108,7 @@ fn mark(view: &mut View<'_>, holes: &[SlotRange], written: Hlc) -> io::Result<()
     let emptied = !home::has_rows(view, keys::HEAD)?;
     Mark { holes, emptied, written, ..Mark::default() }.write(view);
     // A full sync in progress may have passed the rows that are lost now.
-    import::abort_all(view)
+    import::abort(view, |_| true)
 }
 
 /// Ends the mark, and leaves the rows as they are.
@@ -133,7 +134,7 @@ pub(crate) fn needs_full_sync(
     context: &GroupContext,
     batch: &RemoteBatch,
 ) -> io::Result<bool> {
-    if tombstones::needs_full_sync(view, batch)? {
+    if tombstones::needs_full_sync(view, context, batch)? {
         return Ok(true);
     }
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
@@ -150,7 +151,7 @@ pub(crate) fn record_full_sync(
     moment: Moment,
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
-    tombstones::close_full_sync(view, cut)?;
+    tombstones::close_full_sync(view, context, cut)?;
     let Some(mut mark) = Mark::read(view)? else { return inherit(view, context, moment, cut) };
     let peer = cut.origin.cluster;
     // After a rejoin the old log is never shipped, so the peer gets nothing more from it.
@@ -191,6 +192,22 @@ fn inherit(
         tombstones::note_loss(view, context, moment, &holes, cut.closed)?;
         mark(view, &holes, Hlc::ZERO)?;
         record_full_sync(view, context, moment, cut)?;
+    }
+    Ok(())
+}
+
+/// Starts the refill again if a peer is fenced before it has sent its part. The next full syncs
+/// record which of its writes the other peers lack (see `lost_histories`).
+pub(crate) fn note_fences(view: &mut View<'_>, moment: Moment, next: &LiveSet) -> io::Result<()> {
+    let Some(mark) = Mark::read(view)? else { return Ok(()) };
+    let live = LiveSet::read(view)?.unwrap_or_default().live;
+    if live.intersection(&next.fenced).any(|peer| !mark.is_refilled_by(*peer))
+        && !mark.holes.is_empty()
+        && moment.level >= FormatLevel::SIX
+    {
+        Mark { owed: Default::default(), ..mark }.write(view);
+        // The source of an open one no longer seems to lag, and would end its own doubt.
+        import::abort(view, |_| true)?;
     }
     Ok(())
 }

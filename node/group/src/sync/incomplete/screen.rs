@@ -1,12 +1,13 @@
 //! Keeps the deleted values that an incomplete peer may hold out of a whole group.
 //!
 //! Such a peer has lost tombstones, and may have been refilled with values that they hid (see
-//! `tombstones`). A whole group therefore skips the rows in a snapshot's holes whose writes it has
-//! all had before: it either stores them or has deleted them.
+//! `tombstones`). A whole group therefore skips the rows in a snapshot's holes and doubtful slots
+//! whose writes it has all had before: it either stores them or has deleted them.
 
 use super::Mark;
+use super::tombstones::LostTombstones;
 use crate::context::GroupContext;
-use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::full::import_request::{IntervalList, SyncSnapshotMeta};
 use crate::sync::lost_histories::LostHistories;
 use crate::sync::receipts::history_at;
 use crate::sync::rollback_detection::Gap;
@@ -20,6 +21,15 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
+/// Adds a group's doubtful slots to its snapshot. They may outlast its holes.
+pub(crate) fn add_doubtful_slots(view: &View<'_>, cut: &mut SyncSnapshotMeta) -> io::Result<()> {
+    let doubtful = LostTombstones::read(view)?.unwrap_or_default().doubtful;
+    for slots in doubtful.values().fold(Vec::new(), |all, more| super::union(&all, more)) {
+        cut.add_interval(IntervalList::DoubtfulSlots, [slots.first.0.into(), slots.last.0.into()]);
+    }
+    Ok(())
+}
+
 /// What a whole group has had, in the holes of one snapshot.
 pub(crate) struct Screen {
     holes: Vec<SlotRange>,
@@ -30,14 +40,21 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// `None` if the snapshot has no holes, or the group may itself lack rows: it is incomplete,
+    /// `None` if the snapshot has no such slots, or the group may itself lack rows: it is incomplete,
     /// rejoining or new.
     pub fn of(
         view: &View<'_>,
         context: &GroupContext,
         cut: &SyncSnapshotMeta,
     ) -> io::Result<Option<Screen>> {
-        let Some(holes) = cut.holes.clone() else { return Ok(None) };
+        let doubtful = cut.intervals(IntervalList::DoubtfulSlots).into_iter().map(|ends| {
+            let [first, last] = ends.map(|end| Slot(end as u16));
+            SlotRange { first, last }
+        });
+        let holes = Vec::from_iter(doubtful.chain(cut.holes.iter().flatten().copied()));
+        if holes.is_empty() {
+            return Ok(None);
+        }
         let cursors = cursor::read_view(view)?;
         let mut heard = VersionVector::from_iter(cursor::version_vector(&cursors, context.slots));
         if Mark::read(view)?.is_some()
@@ -80,18 +97,9 @@ impl Screen {
     }
 }
 
-/// The timestamps of the writes that make up a row.
+/// The writes of a row, and those that it has absorbed: older layers, and overwritten totals.
 fn writes_of(effect: &Effect) -> impl Iterator<Item = Stamp> {
-    let (of_key, element) = match effect {
-        Effect::Head { head, .. } => {
-            let (claim, expiry) = (head.claim.map(|it| it.stamp), head.expiry.map(|it| it.stamp));
-            ([claim, expiry, Some(head.floor.stamp)], &head.string)
-        }
-        Effect::Element { element, .. } => ([None; 3], element),
-    };
-    let values = element.spans().into_iter().map(|(_, last)| last);
-    let totals = element.sums.iter().map(|sum| sum.stamp);
-    let resets = element.resets.iter().flat_map(|reset| [reset.stamp, reset.by]);
-    let all = of_key.into_iter().flatten().chain(values).chain(totals).chain(resets);
-    all.filter(|stamp| !stamp.is_zero())
+    let layers = effect.element().spans().into_iter().map(|(_, last)| last);
+    let resets = effect.element().resets.iter().flat_map(|reset| [reset.stamp, reset.by]);
+    effect.write_stamps().chain(layers).chain(resets).filter(|stamp| !stamp.is_zero())
 }

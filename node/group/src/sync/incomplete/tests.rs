@@ -1,17 +1,27 @@
-use super::tombstones::LostTombstones;
+use super::tombstones::{Doubt, LostTombstones};
 use super::*;
 use crate::fuzz::sample;
 use crate::leader::Work;
 use crate::messages::sync::Answer;
-use crate::sync::full::import_request::{ImportResult, SourceWatermark, StateRequest, StateStep};
+use crate::replica::export::snapshot_meta;
+use crate::sync::full::changes::Basis;
+use crate::sync::full::import_request::{
+    ImportResult, IntervalList, SourceWatermark, StateRequest, StateStep,
+};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{LocalRow, Statement};
+use crate::sync::lost_histories::{LostHistories, LostHistory};
+use crate::sync::rollback_detection::record::Record;
+use crate::sync::rollback_detection::{self, Gap};
 use crate::testing::{GROUP, HOME, Solo, remote_batch};
 use flotilla_base::codec::unseal;
+use flotilla_engine::meta::GroupMeta;
+use flotilla_engine::tablet::TabletId;
+use flotilla_model::Effect;
 use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
 use flotilla_model::view::Overlay;
 use flotilla_topology::api::Home;
-use flotilla_topology::ids::Origin;
+use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use tokio::sync::oneshot;
@@ -216,11 +226,50 @@ fn emptied(heard_ms: [u64; 2]) -> Solo {
     solo
 }
 
-/// A key that cluster 2 wrote at 1,000 ms.
-fn written_by_2() -> Vec<flotilla_model::Effect> {
+/// The effects of a command that cluster 2 ran at 1,000 ms.
+fn effects_of_2(line: &str) -> Vec<Effect> {
     let [_, mut writer] = Solo::pair();
-    writer.line("SET k v");
+    writer.line(line);
     writer.shipped(writer.log.last().unwrap())
+}
+
+fn written_by_2() -> Vec<Effect> {
+    effects_of_2("SET k v")
+}
+
+/// Ships a peer's next log entry, with the version vector of this snapshot.
+fn ship(solo: &mut Solo, cut: SyncSnapshotMeta, effects: &[Effect]) {
+    let batch = remote_batch(cut.position.index, effects);
+    let (origin, from, vector) = (cut.origin, cut.position, cut.vector);
+    let (to, closed) = (LogId { index: from.index + 1, ..from }, cut.closed);
+    let batch = RemoteBatch { origin, from, to, closed, vector, ..batch };
+    solo.submit(Work::Remote { batch, answer: oneshot::channel().0 });
+    solo.land();
+    assert_eq!(solo.line("EXISTS k"), ":1");
+}
+
+fn lagging(peer: u8) -> SyncSnapshotMeta {
+    SyncSnapshotMeta { vector: Vec::new(), ..between_peers(peer, 0) }
+}
+
+/// The same snapshot after that entry.
+fn later(mut cut: SyncSnapshotMeta) -> SyncSnapshotMeta {
+    cut.position.index += 1;
+    cut
+}
+
+fn gap(after_ms: u64, before_ms: u64) -> Gap {
+    Gap { after: Hlc::from_ms(after_ms), before: Hlc::from_ms(before_ms) }
+}
+
+fn with_gap(solo: &mut Solo, gap: Gap) {
+    let record = Record { gaps: vec![gap], ..Record::renewed(None, HOME.incarnation, gap.before) };
+    solo.rows.insert(keys::single(keys::HISTORY), record.encode());
+}
+
+pub(crate) fn compares_all_rows(solo: &Solo) -> bool {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    Basis::read(&solo.context, &meta, &solo.rows, 0).unwrap().is_none()
 }
 
 /// Runs a full sync whose snapshot has that key, or lacks it. Returns whether the group has it then.
@@ -245,10 +294,12 @@ fn a_peer_that_lagged_in_the_refill_takes_back_what_it_has_deleted_since() {
     assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
     assert!(keeps_key(&mut solo, between_peers(2, 1500), false), "cluster 2 did not send it");
     assert!(!is_incomplete(&solo));
+    assert!(compares_all_rows(&solo), "the peer's log no longer names the key");
     assert!(!asks_for_full_sync(&solo, between_peers(3, 1200)));
     assert!(asks_for_full_sync(&solo, between_peers(3, 1500)));
     assert!(!keeps_key(&mut solo, between_peers(3, 1500), false));
     assert_eq!(LostTombstones::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap(), None);
+    assert!(!compares_all_rows(&solo));
 }
 
 #[test]
@@ -274,25 +325,223 @@ fn a_whole_group_takes_nothing_that_it_has_had_from_the_holes_of_a_peer() {
 }
 
 #[test]
+fn a_group_takes_from_the_holes_of_a_peer_what_its_watermarks_may_have_skipped() {
+    let holed = SyncSnapshotMeta { holes: Some(vec![SlotRange::ALL]), ..between_peers(3, 1500) };
+    let mut skipping = having([800, 2000]);
+    let lost = LostHistory { cluster: ClusterId(2), slots: SlotRange::ALL, gap: gap(900, 1900) };
+    let mut restored = between_peers(2, 0);
+    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut restored);
+    full_sync(&mut skipping, restored, |_| ());
+    assert!(keeps_key(&mut skipping, holed.clone(), true), "its writer has lost the write");
+
+    let mut rejoining = having([1500, 2000]);
+    let owed = [(ClusterId(2), vec![SlotRange::ALL])].into();
+    let state = incarnation::IncarnationState { life: HOME.incarnation, owed };
+    rejoining.rows.insert(keys::single(keys::LIFE), state.encode());
+    assert!(keeps_key(&mut rejoining, holed, true));
+}
+
+#[test]
+fn a_group_takes_its_own_write_from_the_holes_of_a_peer_only_after_a_rollback() {
+    for (gap, is_taken) in [(gap(900, 1100), true), (gap(1100, 1200), false)] {
+        let [mut peer, mut writer] = Solo::pair();
+        writer.wall_ms = 2000;
+        writer.set_peers(9, &[1], &[]);
+        let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+        peer.line("SET other v");
+        let cut = snapshot_meta(&peer.context, &meta, &peer.rows).unwrap();
+        full_sync(&mut writer, cut.clone(), |_| ());
+        with_gap(&mut writer, gap);
+        let holed = SyncSnapshotMeta { holes: Some(vec![SlotRange::ALL]), ..cut };
+        assert_eq!(keeps_key(&mut writer, holed, true), is_taken);
+    }
+}
+
+#[test]
 fn a_peer_stands_in_for_a_fenced_one_unless_it_may_have_lost_the_write() {
-    let whole = between_peers(2, 1500);
-    let mut wiped = whole.clone();
-    wiped.vector.push((ClusterId(2), sample::stamp(1800, 2)));
-    let incomplete = SyncSnapshotMeta { holes: Some(Vec::new()), ..whole.clone() };
-    for (cut, is_kept) in [(whole, false), (wiped, true), (incomplete, true)] {
+    let [_, mut source] = Solo::pair();
+    for (gap, is_kept) in [(gap(1700, 1800), false), (gap(900, 1800), true)] {
+        let mut cut = between_peers(2, 1500);
+        with_gap(&mut source, gap);
+        let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+        let own = snapshot_meta(&source.context, &meta, &source.rows).unwrap();
+        assert_eq!(rollback_detection::gaps_of(&own), [gap]);
+        cut.histories.extend(own.histories);
+        cut.vector.extend(own.vector);
         let mut solo = emptied([1500, 1500]);
         assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
         solo.set_peers(2, &[2], &[3]);
+        assert!(asks_for_full_sync(&solo, cut.clone()));
         assert_eq!(keeps_key(&mut solo, cut, false), is_kept);
     }
 }
 
 #[test]
-fn a_peer_takes_back_its_late_write_if_a_lost_tombstone_may_hide_it() {
-    for (third_ms, is_kept) in [(1500, false), (900, true)] {
-        let mut solo = emptied([800, third_ms]);
-        assert!(keeps_key(&mut solo, between_peers(3, 1500), true));
-        assert_eq!(keeps_key(&mut solo, between_peers(2, 1500), false), is_kept);
+fn a_peer_drops_no_write_of_a_third_cluster_that_may_have_been_restored() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+    full_sync(&mut solo, between_peers(2, 1500), |_| ());
+    let mut follower = between_peers(3, 1900);
+    follower.histories[0].1 = Hlc::from_ms(1800);
+    assert!(keeps_key(&mut solo, follower.clone(), false));
+    assert!(!asks_for_full_sync(&solo, follower));
+    assert!(asks_for_full_sync(&solo, between_peers(2, 1500)));
+    assert!(!keeps_key(&mut solo, between_peers(2, 1500), false), "it has only restarted");
+}
+
+#[test]
+fn a_peer_drops_no_write_that_is_later_than_the_lost_tombstones() {
+    let mut solo = emptied([900, 900]);
+    assert!(keeps_key(&mut solo, between_peers(3, 800), true));
+    assert!(keeps_key(&mut solo, between_peers(3, 1500), false));
+}
+
+#[test]
+fn a_peer_drops_no_layer_that_a_write_in_flight_has_continued() {
+    let mut solo = emptied([1500, 800]);
+    ship(&mut solo, lagging(3), &effects_of_2("PFADD k a"));
+    assert_eq!(solo.line("PFADD k b"), ":1");
+    assert!(keeps_key(&mut solo, later(between_peers(3, 1500)), false));
+}
+
+#[test]
+fn a_peer_need_not_catch_up_with_a_cluster_that_was_removed() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+    solo.set_peers(2, &[3], &[]);
+    assert!(asks_for_full_sync(&solo, between_peers(3, 1200)));
+}
+
+#[test]
+fn a_full_sync_that_was_open_at_a_fence_ends_no_doubt() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+    full_sync(&mut solo, between_peers(2, 1500), |solo| solo.set_peers(2, &[2], &[3]));
+    assert!(asks_for_full_sync(&solo, between_peers(2, 1500)));
+
+    let mut solo = emptied([1500, 1500]);
+    full_sync(&mut solo, between_peers(3, 1200), |solo| solo.set_peers(2, &[3], &[2]));
+    assert!(has_doubtful_rows(&View::new(&solo.rows, &mut Overlay::new())).unwrap());
+}
+
+#[test]
+fn the_next_peer_is_asked_about_the_holes_of_a_snapshot() {
+    let mut solo = emptied([1500, 1500]);
+    assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+    let holed = SyncSnapshotMeta { holes: Some(vec![SlotRange::ALL]), ..between_peers(3, 1500) };
+    full_sync(&mut solo, between_peers(2, 1500), |solo| assert!(keeps_key(solo, holed, false)));
+    assert!(!asks_for_full_sync(&solo, between_peers(3, 1500)));
+    assert!(asks_for_full_sync(&solo, between_peers(2, 1500)));
+    assert!(!keeps_key(&mut solo, between_peers(2, 1500), false));
+}
+
+#[test]
+fn two_peers_with_the_same_holes_are_asked_once_each() {
+    let mut solo = emptied([1500, 1500]);
+    full_sync(&mut solo, between_peers(3, 1200), |_| ());
+    let holed =
+        |peer| SyncSnapshotMeta { holes: Some(vec![SlotRange::ALL]), ..between_peers(peer, 1500) };
+    [3, 2].into_iter().for_each(|peer| full_sync(&mut solo, holed(peer), |_| ()));
+    assert_eq!([2, 3].map(|peer| asks_for_full_sync(&solo, holed(peer))), [false; 2]);
+}
+
+#[test]
+fn a_refilled_group_passes_on_no_doubtful_row() {
+    let mut solo = emptied([1500, 1500]);
+    full_sync(&mut solo, between_peers(3, 1200), |_| ());
+    full_sync(&mut solo, between_peers(2, 1500), |_| ());
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    let own = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+    assert_eq!(own.holes, None);
+    let mut cut = between_peers(3, 1500);
+    assert!(keeps_key(&mut having([1500, 2000]), cut.clone(), true));
+    for ends in own.intervals(IntervalList::DoubtfulSlots) {
+        cut.add_interval(IntervalList::DoubtfulSlots, ends);
+    }
+    assert!(!keeps_key(&mut having([1500, 2000]), cut, true));
+}
+
+#[test]
+fn a_peer_takes_back_what_its_log_brought_while_it_lagged() {
+    for has_caught_up in [false, true] {
+        let mut solo = emptied([800, 1500]);
+        if has_caught_up {
+            full_sync(&mut solo, between_peers(2, 1500), |_| ());
+        }
+        ship(&mut solo, lagging(2), &written_by_2());
+        assert_eq!(keeps_key(&mut solo, later(between_peers(2, 1500)), false), has_caught_up);
+    }
+}
+
+#[test]
+fn a_late_log_drops_the_write_of_another_cluster_only_as_the_start_of_a_layer() {
+    for (line, is_kept) in [("SET k v", true), ("PFADD k a", false)] {
+        let mut solo = emptied([1500, 800]);
+        ship(&mut solo, lagging(3), &effects_of_2(line));
+        assert_eq!(keeps_key(&mut solo, later(between_peers(3, 1500)), false), is_kept);
+    }
+}
+
+#[test]
+fn a_late_log_is_taken_back_after_the_open_home_has_ended_the_mark() {
+    let mut solo = emptied([800, 1500]);
+    let mut row = HomeRow::new(statement(3), HOME.incarnation);
+    row.open_in = Some(HOME.incarnation);
+    let open_home = SyncSnapshotMeta { home: Some(Box::new(row)), ..between_peers(3, 1500) };
+    full_sync(&mut solo, open_home, |_| ());
+    assert!(!is_incomplete(&solo));
+    assert!(!asks_for_full_sync(&solo, between_peers(2, 1500)));
+    ship(&mut solo, between_peers(2, 1500), &written_by_2());
+    assert!(asks_for_full_sync(&solo, between_peers(2, 1500)));
+}
+
+#[test]
+fn a_late_log_aborts_the_full_sync_that_may_have_passed_its_rows() {
+    let mut solo = emptied([800, 1500]);
+    let cut = later(later(between_peers(2, 1500)));
+    full_sync(&mut solo, cut, |solo| ship(solo, lagging(2), &written_by_2()));
+    let has_doubt = has_doubtful_rows(&View::new(&solo.rows, &mut Overlay::new()));
+    assert!(has_doubt.unwrap());
+}
+
+/// Whether the group's snapshot skips the writes that cluster 2 made to its holes at these times.
+fn skips<const N: usize>(solo: &Solo, times_ms: [u64; N]) -> [bool; N] {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+    assert!(times_ms.iter().all(|ms| !cut.skips(Slot(8), sample::stamp(*ms, 2))));
+    times_ms.map(|ms| cut.skips(HOLE.first, sample::stamp(ms, 2)))
+}
+
+#[test]
+fn a_refilled_group_does_not_vouch_for_what_only_a_fenced_peer_could_have_sent() {
+    for has_home in [false, true] {
+        for (heard_ms, expected) in [(1200, [false, true, true]), (1500, [false; 3])] {
+            let mut solo = having([1500, 1500]);
+            if has_home {
+                solo.assign(1, 3);
+            }
+            lose(&mut solo, &[HOLE]);
+            full_sync(&mut solo, between_peers(3, heard_ms), |_| ());
+            solo.set_peers(2, &[3], &[2]);
+            assert!(is_incomplete(&solo), "that snapshot was from before the fence");
+            for _ in 0..2 {
+                full_sync(&mut solo, between_peers(3, heard_ms), |_| ());
+                assert!(!is_incomplete(&solo));
+                assert_eq!(skips(&solo, [1200, 1201, 1500]), expected);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_lagging_group_does_not_vouch_for_the_holes_of_the_watermark_that_it_takes_over() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    let (fenced, holes) = (vec![(ClusterId(2), HOME.incarnation)], Some(vec![HOLE]));
+    let holed = SyncSnapshotMeta { fenced, holes, ..between_peers(3, 1500) };
+    for cut in [holed.clone(), SyncSnapshotMeta { holes: None, ..holed }] {
+        full_sync(&mut solo, cut, |_| ());
+        assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
     }
 }
 
@@ -304,7 +553,7 @@ fn a_refill_does_not_wait_for_a_peer_that_needs_a_rewind() {
     solo.hear(2, &Statement { home: Home { epoch: 2, ..statement(1).home }, ..statement(1) });
     solo.set_peers(3, &[2, 3], &[]);
     lose(&mut solo, &[HOLE]);
-    let position = flotilla_topology::ids::LogId { term: 1, index: 9 };
+    let position = LogId { term: 1, index: 9 };
     full_sync(&mut solo, SyncSnapshotMeta { position, ..snapshot(2, WRITTEN) }, |_| ());
     assert!(!is_incomplete(&solo));
 }
@@ -364,8 +613,9 @@ fn the_rows_have_these_bytes() {
     assert_eq!(unseal(&mark.encode()).unwrap(), fields);
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);
     let had = [(ClusterId(2), Stamp { hlc: Hlc(9), cluster: ClusterId(2) })].into();
-    let lost = LostTombstones { holes: vec![HOLE], had, doubtful: mark.owed };
-    let fields = [1, 1, 0, 3, 0, 7, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9, 2, 1, 2, 0];
+    let doubt = Doubt::new(ClusterId(2), Some(ClusterId(3)));
+    let lost = LostTombstones { holes: vec![HOLE], had, doubtful: [(doubt, Vec::new())].into() };
+    let fields = [1, 1, 0, 3, 0, 7, 1, 2, 0, 0, 0, 0, 0, 0, 0, 9, 2, 1, 2, 1, 3, 0, 0];
     assert_eq!(unseal(&lost.encode()).unwrap(), fields);
     assert_eq!(LostTombstones::decode(&lost.encode()).unwrap(), lost);
 }

@@ -1,4 +1,4 @@
-//! The writes that a watermark skips, in a namespace without a home.
+//! The writes that a watermark skips.
 //!
 //! A cluster that was wiped or restored goes on with later timestamps. Its new watermarks thus pass
 //! writes of its lost history that only a fenced cluster still has. When that cluster rejoins, it
@@ -13,8 +13,13 @@
 //! 5. Those rows must reach the peers, whose watermarks already pass them. So the full syncs compare
 //!    all rows, and the receiver of an entry collects nothing until its peers have its state.
 //!
-//! With a home the returning cluster is cut off instead, and its writes are saved to a file.
-//! The row needs format level 6.
+//! An incomplete copy (see `incomplete`) skips writes too:
+//!
+//! 6. A full sync adds an entry for its holes, if its watermark of a fenced cluster is ahead of the
+//!    other copy's. Only the fenced cluster may still have the writes in between.
+//!
+//! With a home only rule 6 adds entries, and the file of a cluster that was cut off gets their
+//! writes. The row needs format level 6.
 
 #[cfg(test)]
 mod tests;
@@ -42,7 +47,7 @@ const VERSION: u8 = 1;
 const ENTRIES_MAX: usize = 4096;
 /// A snapshot has an entry as two `histories` of this incarnation, which no cluster has: the start
 /// and the end of the gap. Their group id holds the slots. Earlier releases never look them up.
-const LOST: Incarnation = Incarnation(0);
+pub(crate) const LOST: Incarnation = Incarnation(0);
 
 /// A group has none of the writes that `cluster` made to `slots` in `gap`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,13 +63,21 @@ pub(crate) struct LostHistories {
     pub all: Vec<LostHistory>,
     /// When the group last merged a snapshot with an entry, until its peers have passed that time.
     pub merged_at: Hlc,
+    /// Whether the namespace had a home then. Its first home voids the earlier entries.
+    pub has_home: bool,
 }
 
 /// An item of a snapshot's `histories`.
 type History = (SourceGroup, Hlc);
 
-/// The snapshot of a finished full sync, and the group's cursors from before it.
-type Merged<'a> = (&'a SyncSnapshotMeta, &'a Cursors);
+/// A finished full sync.
+#[derive(Clone, Copy)]
+pub(crate) struct Merged<'a> {
+    pub cut: &'a SyncSnapshotMeta,
+    /// The group's cursors and holes from before it.
+    pub cursors: &'a Cursors,
+    pub holes: &'a [SlotRange],
+}
 
 impl LostHistories {
     const ROW: Bytes = Bytes::from_static(&[keys::RECEIPTS, 0]);
@@ -73,6 +86,7 @@ impl LostHistories {
         let mut out = Encoder::new();
         out.put_u8(VERSION);
         out.put_hlc(self.merged_at);
+        out.put_bool(self.has_home);
         out.put_varint(self.all.len() as u64);
         for LostHistory { cluster, slots, gap } in &self.all {
             out.put_cluster(*cluster);
@@ -87,14 +101,14 @@ impl LostHistories {
     pub fn decode(value: &[u8]) -> Result<LostHistories, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
         from.version(VERSION)?;
-        let (merged_at, mut all) = (from.hlc()?, Vec::new());
+        let (merged_at, has_home, mut all) = (from.hlc()?, from.bool()?, Vec::new());
         for _ in 0..from.count(ENTRIES_MAX, 21)? {
             let (cluster, slots) = (from.cluster()?, from.slots()?);
             let gap = Gap { after: from.hlc()?, before: from.hlc()? };
             all.push(LostHistory { cluster, slots, gap });
         }
         from.finish()?;
-        Ok(LostHistories { all, merged_at })
+        Ok(LostHistories { all, merged_at, has_home })
     }
 
     fn stored(view: &View<'_>) -> io::Result<LostHistories> {
@@ -102,12 +116,11 @@ impl LostHistories {
         Ok(known.map_err(io::Error::other)?.unwrap_or_default())
     }
 
-    /// The entries of a group. It has none once its namespace has a home.
+    /// The entries of a group.
     pub fn read(view: &View<'_>) -> io::Result<LostHistories> {
-        match HomeRow::read(view)? {
-            Some(_) => Ok(LostHistories::default()),
-            None => LostHistories::stored(view),
-        }
+        let (stored, has_home) = (LostHistories::stored(view)?, HomeRow::read(view)?.is_some());
+        let empty = LostHistories { has_home, ..LostHistories::default() };
+        Ok(if stored.has_home == has_home { stored } else { empty })
     }
 
     /// Adds the entries to a snapshot of their group.
@@ -133,7 +146,7 @@ impl LostHistories {
     pub fn for_rejoin(cut: &SyncSnapshotMeta) -> LostHistories {
         match flaws::has_later(LaterFlaw::WatermarkOfAnyIncarnation) {
             true => LostHistories::default(),
-            false => LostHistories { all: Self::of_snapshot(cut), merged_at: Hlc::ZERO },
+            false => LostHistories { all: Self::of_snapshot(cut), ..LostHistories::default() },
         }
     }
 
@@ -167,7 +180,9 @@ impl LostHistories {
     /// Rule 3, for a copy that has a cluster's writes to `slots` up to `had`.
     fn shorten(&mut self, cluster: ClusterId, slots: SlotRange, had: Hlc) {
         let mut others = Vec::new();
-        for lost in self.all.iter_mut().filter(|it| it.cluster == cluster && it.gap.contains(had)) {
+        // An entry of rule 6 ends just after the watermark that skips it.
+        let is_inside = |gap: Gap| gap.contains(had) && gap.contains(after(had));
+        for lost in self.all.iter_mut().filter(|it| it.cluster == cluster && is_inside(it.gap)) {
             let Some(shared) = lost.slots.common(&slots) else { continue };
             others.extend(lost.slots.without(&shared).map(|slots| LostHistory { slots, ..*lost }));
             (lost.slots, lost.gap.after) = (shared, had);
@@ -175,9 +190,43 @@ impl LostHistories {
         self.all.append(&mut others);
     }
 
-    /// Rules 2 and 3.
-    fn merge(&mut self, context: &GroupContext, now: Hlc, (cut, cursors): Merged<'_>) {
-        for lost in Self::of_snapshot(cut) {
+    /// Rule 6, for one watermark of a copy with these holes.
+    fn add_holes(
+        &mut self,
+        holes: &[SlotRange],
+        ahead: &SourceWatermark,
+        other: &[SourceWatermark],
+    ) {
+        let mut left = Vec::from_iter(holes.iter().filter_map(|hole| hole.common(&ahead.slots)));
+        let (cluster, closed) = (ahead.origin.cluster, ahead.closed);
+        for it in other.iter().filter(|it| it.origin.cluster == cluster && it.closed >= closed) {
+            cursor::take_slots(&mut left, it.slots);
+        }
+        let gap = Gap { after: Hlc::ZERO, before: after(closed.hlc) };
+        left.into_iter().for_each(|slots| self.add(LostHistory { cluster, slots, gap }));
+    }
+
+    /// Rules 2, 3 and 6.
+    fn merge(&mut self, context: &GroupContext, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
+        let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
+        let is_fenced = |it: &&SourceWatermark| {
+            let cluster = it.origin.cluster;
+            let is_so_there = cut.fenced.iter().any(|(fenced, _)| *fenced == cluster);
+            !it.closed.is_zero()
+                && cluster != context.origin.cluster
+                && (is_so_there || set.fenced.contains(&cluster))
+        };
+        let their_holes = cut.holes.as_deref().unwrap_or_default();
+        for (holes, heard, other) in
+            [(merged.holes, &ours, &cut.heard), (their_holes, &cut.heard, &ours)]
+        {
+            let shared =
+                holes.iter().filter_map(|it| it.common(&cut.slots)?.common(&context.slots));
+            let holes = Vec::from_iter(shared);
+            heard.iter().filter(is_fenced).for_each(|ahead| self.add_holes(&holes, ahead, other));
+        }
+        let is_alike = cut.home.is_some() == self.has_home;
+        for lost in Self::of_snapshot(cut).into_iter().filter(|_| is_alike) {
             if let Some(slots) = lost.slots.common(&context.slots) {
                 self.add(LostHistory { slots, ..lost });
                 self.merged_at = now;
@@ -186,12 +235,23 @@ impl LostHistories {
                 self.shorten(lost.cluster, slots, lost.gap.after);
             }
         }
-        let ours = SourceWatermark::of(cursors);
         for (heard, copy) in [(&ours, context.slots), (&cut.heard, cut.slots)] {
             for (it, slots) in heard.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
                 self.shorten(it.origin.cluster, slots, it.closed.hlc);
             }
         }
+    }
+}
+
+fn after(time: Hlc) -> Hlc {
+    Hlc(time.0.saturating_add(1))
+}
+
+impl SyncSnapshotMeta {
+    /// Whether the snapshot may lack this write although its watermarks pass it.
+    #[doc(hidden)]
+    pub fn skips(&self, slot: Slot, stamp: Stamp) -> bool {
+        LostHistories::for_rejoin(self).contains(slot, stamp)
     }
 }
 
@@ -225,16 +285,17 @@ pub(crate) fn follow(
     merged: Option<Merged<'_>>,
 ) -> io::Result<()> {
     let (stored, mut row) = (LostHistories::stored(view)?, LostHistories::default());
-    if moment.level >= FormatLevel::SIX && HomeRow::read(view)?.is_none() {
-        row = stored.clone();
+    if moment.level >= FormatLevel::SIX {
+        row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
-        for gap in Record::read(view)?.map_or(Vec::new(), |record| record.gaps) {
+        let record = Record::read(view)?.filter(|_| !row.has_home);
+        for gap in record.map_or(Vec::new(), |record| record.gaps) {
             row.add(LostHistory { cluster, slots, gap });
         }
-        if let Some(merged) = merged {
-            row.merge(context, moment.now, merged);
-        }
         let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
+        if let Some(merged) = merged {
+            row.merge(context, moment.now, &set, merged);
+        }
         let peers = Peers::new(context, &set, &cursors);
         row.all.retain(|lost| peers.may_have(lost));
         row.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
@@ -249,6 +310,9 @@ pub(crate) fn follow(
         }
         if !row.delays_collection(&peers.reports) {
             row.merged_at = Hlc::ZERO;
+        }
+        if row.all.is_empty() && row.merged_at == Hlc::ZERO {
+            row = LostHistories::default();
         }
     }
     match row == stored {

@@ -1,11 +1,7 @@
 use super::*;
-use crate::sync::full::changes::Basis;
-use crate::sync::incomplete::tests::{full_sync, snapshot};
+use crate::sync::incomplete::tests::{compares_all_rows, full_sync, snapshot};
 use crate::testing::{GROUP, HOME, Solo};
-use flotilla_engine::meta::GroupMeta;
-use flotilla_engine::tablet::TabletId;
 use flotilla_model::view::Overlay;
-use flotilla_topology::ids::ReplicaId;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::time::Duration;
@@ -25,7 +21,7 @@ fn watermark(origin: Origin, time: u64) -> SourceWatermark {
 }
 
 fn of(all: &[LostHistory]) -> LostHistories {
-    LostHistories { all: all.to_vec(), merged_at: Hlc::ZERO }
+    LostHistories { all: all.to_vec(), ..LostHistories::default() }
 }
 
 /// The snapshot of a peer that has this group's writes up to `heard`.
@@ -39,11 +35,6 @@ fn cut(peer: SourceWatermark, heard: u64, all: &[LostHistory]) -> SyncSnapshotMe
 fn merge(solo: &mut Solo, cut: SyncSnapshotMeta) -> Vec<LostHistory> {
     full_sync(solo, cut, |_| ());
     LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().all
-}
-
-fn compares_all_rows(solo: &Solo) -> bool {
-    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
-    Basis::read(&solo.context, &meta, &solo.rows, 0).unwrap().is_none()
 }
 
 #[test]
@@ -120,6 +111,15 @@ fn the_tombstones_of_a_lost_history_stay_until_the_peers_have_them() {
 }
 
 #[test]
+fn a_full_row_drops_the_oldest_cold_start() {
+    let all = Vec::from_iter((0..=ENTRIES_MAX as u64).map(|at| lost(2, 200 + at, 201 + at)));
+    let mut solo = Solo::linked(&[2, 3]);
+    let mut kept = merge(&mut solo, cut(watermark(origin(2, 1), 120), 0, &all));
+    kept.reverse();
+    assert_eq!(kept, all[1..]);
+}
+
+#[test]
 fn a_copy_of_some_slots_shortens_only_their_part() {
     let [first, second] = [0, 1].map(|half| SlotRange::partition(half, 2));
     let mut all = of(&[lost(2, 0, 100), lost(3, 0, 100)]);
@@ -172,7 +172,7 @@ proptest! {
 fn the_row_has_these_bytes() {
     let row = LostHistories { merged_at: Hlc(7), ..of(&[lost(2, 5, 9)]) };
     let [merged_at, after, before] = [7, 5, 9].map(u64::to_be_bytes);
-    let fields = [&[1], &merged_at[..], &[1, 2, 0, 0, 0x3F, 0xFF], &after, &before].concat();
+    let fields = [&[1], &merged_at[..], &[0, 1, 2, 0, 0, 0x3F, 0xFF], &after, &before].concat();
     assert_eq!(unseal(&row.encode()).unwrap(), fields);
     assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
 }

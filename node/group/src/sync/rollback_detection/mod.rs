@@ -13,7 +13,9 @@
 
 pub(crate) mod record;
 
-use crate::sync::full::import_request::{SourceWatermark, WATERMARKS_MAX};
+use crate::sync::full::import_request::{
+    IntervalList, SourceWatermark, SyncSnapshotMeta, WATERMARKS_MAX,
+};
 use flotilla_base::codec::{DecodeError, wire};
 use flotilla_model::keys;
 use flotilla_model::view::View;
@@ -46,6 +48,22 @@ impl Gap {
 /// The id of a group's history: the timestamp of its last cold start, or zero.
 pub(crate) fn current_id(view: &View<'_>) -> std::io::Result<Hlc> {
     Ok(record::Record::read(view)?.map_or(Hlc::ZERO, |record| record.history_id()))
+}
+
+/// Adds [`IntervalList::Gaps`] to a snapshot of the group.
+pub(crate) fn add_gaps(view: &View<'_>, cut: &mut SyncSnapshotMeta) -> std::io::Result<()> {
+    let passed = record::passed(view)?.unwrap_or_default();
+    let gaps = record::Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+    for gap in gaps.into_iter().filter(|gap| passed < gap.before) {
+        cut.add_interval(IntervalList::Gaps, [gap.after.0, gap.before.0]);
+    }
+    Ok(())
+}
+
+/// The gaps that [`add_gaps`] has added.
+pub(crate) fn gaps_of(cut: &SyncSnapshotMeta) -> Vec<Gap> {
+    let gap = |[after, before]: [u64; 2]| Gap { after: Hlc(after), before: Hlc(before) };
+    cut.intervals(IntervalList::Gaps).into_iter().map(gap).collect()
 }
 
 /// The id of the group's history, if this is its history row.

@@ -4,6 +4,7 @@ use super::*;
 use crate::messages::sync::AckedPosition;
 use crate::sync::enable::seed_of;
 use crate::sync::home::{HomeRow, Statement};
+use crate::sync::incomplete::tombstones::{Doubt, LostTombstones};
 use crate::sync::incomplete::{self, Mark};
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::record::Record;
@@ -98,6 +99,22 @@ fn a_child_continues_the_history_and_the_links_of_its_parent() {
         let (opening, copy) = child.log.split_last().unwrap();
         assert!(opening.header.last.hlc > frozen);
         assert!(copy.iter().all(|entry| entry.header.last.is_zero()));
+    }
+}
+
+#[test]
+fn a_child_inherits_the_doubts_about_its_own_slots() {
+    let mut rig = linked();
+    let lost = |slots: SlotRange| LostTombstones {
+        holes: vec![slots],
+        doubtful: [(Doubt::new(PEER, None), vec![slots])].into(),
+        ..LostTombstones::default()
+    };
+    rig.parent.rows.insert(LostTombstones::ROW, lost(SlotRange::ALL).encode());
+    rig.seal();
+    rig.open();
+    for child in &rig.children {
+        assert_eq!(child.rows[&LostTombstones::ROW], lost(child.context.slots).encode());
     }
 }
 
