@@ -238,6 +238,7 @@ impl World {
         self.settle_mesh()?;
         self.publish_maps();
         self.settle(SETTLE_ROUNDS)?;
+        self.finish_refills()?;
         self.check_homes()?;
         self.check_refilled()?;
         self.check_values()?;

@@ -133,6 +133,12 @@ impl World {
         Ok(())
     }
 
+    /// A round has one full sync between two groups. Inherited holes and doubts each take further
+    /// ones, which follow each other.
+    pub(super) fn finish_refills(&mut self) -> Step {
+        if self.has_incomplete_copy() { self.settle(SETTLE_ROUNDS) } else { Ok(()) }
+    }
+
     pub(in crate::simulate) fn check_refilled(&self) -> Step {
         match (0..self.clusters.len()).find(|cluster| self.awaits_refill(*cluster)) {
             Some(it) => {

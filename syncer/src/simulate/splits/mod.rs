@@ -196,6 +196,11 @@ mod tests {
     }
 
     #[test]
+    fn the_full_syncs_end_after_both_peers_have_inherited_holes() {
+        assert_eq!(run(2631, true, None).map(drop), Ok(()));
+    }
+
+    #[test]
     fn a_full_sync_from_before_a_fence_voids_no_token() {
         assert_eq!(run(3171, true, None).map(drop), Ok(()));
     }
