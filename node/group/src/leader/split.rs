@@ -17,6 +17,7 @@ use crate::messages::backup::{
     Step, inherited_rows,
 };
 use crate::messages::transaction::Ask;
+use crate::sync::incomplete::tombstones::LostTombstones;
 use bytes::Bytes;
 use flotilla_eval::copied;
 use flotilla_model::Parts;
@@ -280,7 +281,9 @@ impl Leader {
         let builds = copied::unfinished_builds(&self.txn(rows, at))?;
         let (parent, clock) = (self.context.group, self.run.clock_at(0));
         let view = View::new(rows, &mut self.run.overlay);
-        let (holds, rows) = (Hold::of_followers(&view)?, inherited_rows(&view)?);
+        let (holds, mut rows) = (Hold::of_followers(&view)?, inherited_rows(&view)?);
+        // This row outlasts the mark of an incomplete group, which delays the split.
+        rows.extend(view.get(&LostTombstones::ROW)?.map(|value| (LostTombstones::ROW, value)));
         let ancestors = self.split.record.ancestors.clone();
         Ok(Inheritance { parent, clock, holds, builds, rows, ancestors })
     }

@@ -27,7 +27,7 @@
 //!    A failover to the group accepts its earlier losses: the peer's rewind saves and undoes them.
 //! 7. A group that replaces one with a statement is refused until it is *vetted*: it had no keys
 //!    when it learned of the home, has passed rule 6, or has been rewound. A split over live
-//!    links vets its children. A rewind also accepts a group that has merged a third cluster's data.
+//!    links vets its children. A rewind also accepts a group that has a third cluster's data.
 //! 8. An open group answers a rival first assignment with a greater one of its own.
 //! 9. A group that has lost rows is closed until it has been refilled (see `incomplete`).
 //!

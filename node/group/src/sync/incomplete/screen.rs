@@ -40,8 +40,8 @@ pub(crate) struct Screen {
 }
 
 impl Screen {
-    /// `None` if the snapshot has no such slots, or the group may itself lack rows: it is incomplete,
-    /// rejoining or new.
+    /// `None` if the snapshot has no such slots, or the group may itself lack rows: it is
+    /// incomplete, rejoining or new.
     pub fn of(
         view: &View<'_>,
         context: &GroupContext,

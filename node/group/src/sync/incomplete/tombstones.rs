@@ -6,8 +6,8 @@
 //!
 //! 1. A peer *lags* while it lacks writes that the group had. What it sends to the holes meanwhile
 //!    is *doubtful*: any row of a snapshot, and its own writes in its log.
-//! 2. Once the peer has caught up, the group asks it for a full sync, which ends the doubt. Any peer
-//!    stands in for a fenced one, and the next one where its snapshot has holes too.
+//! 2. Once the peer has caught up, the group asks it for a full sync, which ends the doubt. Any
+//!    peer stands in for a fenced one, and the next one where its snapshot has holes too.
 //! 3. That full sync keeps what a rollback may have cost its source: the source's own writes from a
 //!    gap, and all writes of a third cluster that only the source has followed into a new history.
 //!    The group asks that cluster itself.

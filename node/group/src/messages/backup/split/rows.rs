@@ -1,7 +1,6 @@
 //! What a split does with each kind of row. A kind without a rule is an error.
 
 use crate::messages::backup::{Answer, DEFINITIONS};
-use crate::sync::incomplete::tombstones::LostTombstones;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder};
 use flotilla_model::entry::RowOp;
@@ -159,10 +158,7 @@ pub(crate) fn copied_ranges() -> impl Iterator<Item = Range<Bytes>> {
 /// The rows that every child gets when it opens.
 pub(crate) fn inherited_rows(rows: &dyn Rows) -> io::Result<Vec<Row>> {
     let kinds = (0..u8::MAX).filter(|kind| rule(*kind) == Some(Rule::Inherited));
-    let all = kinds.flat_map(|kind| rows.scan(keys::of_kind(kind), false));
-    // This row outlasts the mark of an incomplete group, which delays the split.
-    let lost = rows.get(&LostTombstones::ROW)?.map(|value| Ok((LostTombstones::ROW, value)));
-    all.chain(lost).collect()
+    kinds.flat_map(|kind| rows.scan(keys::of_kind(kind), false)).collect()
 }
 
 #[cfg(test)]
