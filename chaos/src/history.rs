@@ -32,7 +32,7 @@ pub enum Op {
     GetDel,
     /// DEL.
     Del,
-    /// INCR.
+    /// INCR. Its answer is the new value, or `Done` if the command does not tell that.
     Incr,
     /// HSET of one field.
     HSet(String, String),

@@ -20,6 +20,7 @@ use flotilla_group::messages::exec::{
     encode_barrier, encode_barriers, encode_outcomes,
 };
 use flotilla_group::messages::feed::Poll;
+use flotilla_group::messages::lock_poll::LockPoll;
 use flotilla_group::messages::script::CacheRequest;
 use flotilla_group::messages::sync::{
     AckAnswer, AckedPosition, Answer, CursorsAnswer, CursorsRequest, RemoteBatch, Seed, SeedAnswer,
@@ -168,6 +169,12 @@ impl NodeService {
                 result.await.unwrap_or_else(|_| WaitResult::NotLeader { leader: group.leader() });
             Ok(result.encode())
         }))
+    }
+
+    fn poll_lock(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let LockPoll { group, waiter } = LockPoll::decode(payload).map_err(|e| bad_payload(&e))?;
+        let group = self.group(group)?;
+        Ok(Box::pin(async move { Ok(group.poll_lock(waiter).await.encode()) }))
     }
 
     /// Takes the subscriptions of a feed poll at once, and answers it when there are events.

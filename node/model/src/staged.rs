@@ -84,7 +84,7 @@ pub fn decode_piece(value: &Bytes) -> Result<Vec<Change>, DecodeError> {
 }
 
 /// Identifies a large write in all clusters.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId {
     /// The slot of the key that it changes.
     pub slot: Slot,

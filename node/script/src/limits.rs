@@ -15,7 +15,7 @@ pub(crate) const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
 pub(crate) const MEMORY_BYTES_MAX: usize = 128 << 20;
 /// The size of a buffer that a library function builds outside the Lua heap.
 pub(crate) const BUFFER_BYTES_MAX: usize = MEMORY_BYTES_MAX / 2;
-/// The nesting of a script's reply. Nodes exchange 16 levels, of which a transaction uses two.
+/// The nesting of a script's reply. Nodes exchange 17 levels: a transaction uses two, a claim one.
 pub(crate) const REPLY_DEPTH_MAX: usize = 14;
 
 /// How often a call reads its CPU time, which takes a system call.

@@ -350,12 +350,15 @@ impl Sandbox {
 
     fn finish(&mut self, result: Native<Reply>, name: &dyn Display) -> Result<Reply, Stop> {
         self.shared.budget.end_supervision();
-        if let Some(stop) = self.shared.budget.stopped() {
-            return Err(stop);
-        }
-        let reply = match result {
+        let reply = match self.shared.budget.stopped().map_or(result, |stop| Err(stop.into())) {
             Ok(reply) => reply,
-            Err(Failure::Stop(stop)) => return Err(stop),
+            Err(Failure::Stop(stop)) => {
+                // The host may only have postponed the call.
+                if stop == Stop::Host {
+                    self.tidy();
+                }
+                return Err(stop);
+            }
             Err(Failure::Lua(error)) => match root_cause(&error) {
                 Error::MemoryError(_) => return Err(Stop::Memory),
                 other => Reply::error(format!("ERR {other}")),

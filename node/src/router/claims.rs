@@ -1,34 +1,38 @@
-//! Sees a postponed write through with [claims](flotilla_group::messages::claim): a large command,
-//! or one that waits for a large one.
+//! Sees a postponed request through with [claims](flotilla_group::messages::claim): a large command,
+//! or a command, transaction or script that waits for one.
 //!
 //! Rules:
-//! * Only a claim executes the command, so it is not applied once the claims have ended without it.
+//! * Only a claim executes the request, so it is not applied once the claims have ended without it.
+//! * Between two claims, a poll waits until the leader has news or the client disconnects.
 //! * The claims go on when the client disconnects.
-//! * At the reply deadline, a command that has begun goes on in a task of its own, and its client
+//! * At the reply deadline, a request that has begun goes on in a task of its own, and its client
 //!   gets an unknown outcome. Any other is refused.
-//! * The reply of one execution reaches at most one client. The last claim tells the leader whether
-//!   it has, after the connection has written it.
+//! * The reply of one execution reaches at most one client.
 
 use crate::router::exec::{key_locked, unknown};
 use crate::router::replan::{is_replaced, retired};
-use crate::router::retry::may_wait_on;
+use crate::router::retry::POSTPONED_MAX;
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, Presence, Sender, SessionView};
 use flotilla_base::backoff::Backoff;
-use flotilla_group::messages::claim::{CLIENT_TIMEOUT_MIN, Claim, ClaimRequest, Client, Progress};
+use flotilla_group::leader::blocking::WaitResult;
+use flotilla_group::messages::claim::{
+    CLIENT_TIMEOUT_MIN, Claim, ClaimRequest, Claimed, Client, Progress, SILENCE_MAX,
+};
 use flotilla_group::messages::exec::Outcome;
+use flotilla_group::messages::lock_poll::{LockPoll, Waiter};
 use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::GroupId;
+use flotilla_topology::policy::FormatLevel;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Instant;
+use tokio::time::{sleep_until, timeout_at};
 
-/// The most commands that a node goes on with after their reply deadline. Others are abandoned.
+/// The most requests that a node goes on with after their reply deadline. Others are abandoned.
 pub(super) const OVERDUE_MAX: usize = 1024;
-/// How often the leader hears of a reply that waits for the rest of its pipeline.
-const RECEIVING_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Whether a command is claimed once it is postponed.
+/// Whether a command other than a script is claimed once it is postponed.
 pub(super) fn is_claimable(command: &Command) -> bool {
     command.spec.is_write()
         && command.spec.family != Family::Scripting
@@ -36,7 +40,7 @@ pub(super) fn is_claimable(command: &Command) -> bool {
         && command.first_key().is_some()
 }
 
-/// One copy of a command.
+/// One copy of a request.
 struct Claimant {
     router: Arc<Router>,
     session: SessionView,
@@ -47,27 +51,37 @@ struct Claimant {
     deadline: Option<Deadline>,
     /// When the client got an unknown outcome, because of the deadline.
     overdue: Arc<OnceLock<Instant>>,
+    /// Nothing is left of its connection, so no later request has to wait for it.
+    is_last: bool,
+    contact: Contact,
+}
+
+/// Whether a leader may have taken the node of a committed copy for failed, and so have given its
+/// reply to another client.
+#[derive(Default)]
+struct Contact {
+    /// When the last claim or poll that a leader has answered since the commit was sent.
+    last: Option<Instant>,
+    was_lost: bool,
+}
+
+impl Contact {
+    fn note_answer(&mut self, asked: Instant, now: Instant) {
+        self.was_lost |= now - self.last.replace(asked).unwrap_or(asked) >= SILENCE_MAX;
+    }
 }
 
 impl Router {
-    /// Executes a postponed write. The error is the reply if it is not applied, and neither may the
+    /// Executes a postponed request. The error is the reply if it is not applied, and neither may the
     /// commands after it be.
     pub(super) async fn claim(
         self: &Arc<Self>,
         session: SessionView,
         group: GroupId,
-        command: &Command,
+        request: Claimed,
         limits: &BatchLimits,
     ) -> Result<Reply, Reply> {
-        let claim = Claim {
-            id: rand::random(),
-            connection: 0,
-            user: Default::default(),
-            age: Duration::ZERO,
-            client: Client::Waiting,
-            has_begun: false,
-            reply: None,
-        };
+        let writes = request.commands().any(|command| command.spec.is_write());
         let presence = limits.presence.clone().unwrap_or_default();
         // The connection names its client even if the deadline has passed by now.
         presence.ask();
@@ -77,14 +91,16 @@ impl Router {
             router: self.clone(),
             // A redirected client would send the command again.
             session: SessionView { door: ClientPort::Plain, ..session },
-            request: ClaimRequest { group, command: command.clone(), claim },
+            request: ClaimRequest { group, request, claim: Claim::first(rand::random()) },
             presence: presence.clone(),
             sent: Instant::now(),
             deadline: limits.deadline(),
             overdue: overdue.clone(),
+            is_last: false,
+            contact: Contact::default(),
         };
         claimant.update();
-        let mut claiming = Box::pin(claimant.run());
+        let mut claiming = Box::pin(claimant.run(writes));
         let Some(deadline) = limits.deadline() else { return claiming.await };
         if let Some(result) = deadline.limit(&mut claiming).await {
             return result;
@@ -94,7 +110,7 @@ impl Router {
         if let Ok(permit) = self.overdue.clone().try_acquire_owned() {
             self.routes.workers.spawn(async move { drop((claiming.await, permit)) });
         }
-        Ok(Deadline::missed(true))
+        Ok(Deadline::missed(writes))
     }
 
     async fn send_claim(&self, request: &ClaimRequest, hint: Option<&str>) -> Outcome {
@@ -107,64 +123,118 @@ impl Router {
 }
 
 impl Claimant {
-    async fn run(mut self) -> Result<Reply, Reply> {
+    async fn run(mut self, writes: bool) -> Result<Reply, Reply> {
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
-        let (mut hint, mut postponed_since) = (None::<String>, None);
-        let mut answered = Instant::now();
+        let (mut hint, presence) = (None::<String>, self.presence.clone());
+        let (mut asked, mut answered) = (Instant::now(), Instant::now());
+        let given_up = asked + POSTPONED_MAX;
         loop {
-            tokio::time::sleep(backoff.next_pause()).await;
+            sleep_until((asked + backoff.next_pause()).into()).await;
+            let changed = presence.changed();
             self.update();
-            let claim = &self.request.claim;
-            let is_decided = claim.reply.is_some() || claim.client == Client::Resent;
+            let was_decided = self.is_decided();
+            asked = Instant::now();
             let outcome = self.router.send_claim(&self.request, hint.as_deref()).await;
             let is_answer = outcome.is_postponed() || matches!(outcome, Outcome::Done(_));
-            let claim = &mut self.request.claim;
+            if is_answer && self.request.claim.reply.is_some() {
+                self.contact.note_answer(asked, Instant::now());
+            }
             match outcome {
                 Outcome::Done(reply) => match Progress::of(reply) {
-                    Ok(Progress::Begun) => claim.has_begun = true,
-                    Ok(Progress::Committed(reply)) => claim.reply = Some(reply),
-                    Ok(Progress::Replaced) if self.overdue.get().is_some() => return Ok(resent()),
-                    // The connection's later commands still wait for this one.
-                    Ok(Progress::Replaced) => claim.client = Client::Resent,
-                    Ok(Progress::Ended(_)) if claim.client == Client::Resent => return Ok(resent()),
-                    Ok(Progress::Ended(reply)) => return Ok(self.deliver(reply, hint)),
-                    Err(_) if is_decided => return Ok(unknown()),
+                    Ok(progress) => {
+                        if let Some(reply) = self.follow(progress, asked) {
+                            return Ok(self.deliver(reply, hint));
+                        }
+                    }
+                    Err(_) if was_decided => return Ok(unknown()),
                     Err(refusal) => return Ok(refusal),
                 },
-                Outcome::Unknown if !is_decided => return Ok(unknown()),
+                Outcome::Unknown if writes && !was_decided => return Ok(unknown()),
                 _ if is_answer => {}
                 Outcome::NotApplied { leader: Some(leader) } => hint = Some(leader),
                 _ => hint = self.router.any_replica(self.session, self.request.group),
             }
+            let deadline =
+                self.deadline.filter(|_| !self.request.claim.has_begun && !self.is_decided());
             if is_answer {
+                let until = deadline.map_or(given_up, |it| it.last_attempt.min(given_up));
+                tokio::select! {
+                    biased;
+                    () = changed => {}
+                    _ = timeout_at(until.into(), self.await_news(hint.as_deref())) => {}
+                }
                 answered = Instant::now();
             } else if let Some(map) = self.router.routes.map()
                 && is_replaced(&map, self.session.namespace, self.request.group)
             {
                 // A group freezes only between large commands, so a committed one has ended. The
-                // command of a client that is gone may have been executed for a resent copy.
-                return match claim.client {
-                    Client::Waiting => claim.reply.take().ok_or_else(retired),
+                // request of a client that is gone may have been executed for a resent copy.
+                self.contact.note_answer(asked, Instant::now());
+                return match (self.request.claim.client, self.request.claim.reply.take()) {
+                    (Client::Waiting, None) => Err(retired()),
+                    (Client::Waiting, Some(reply)) if !self.contact.was_lost => Ok(reply),
                     _ => Ok(unknown()),
                 };
             }
-            let is_decided = claim.reply.is_some() || claim.client == Client::Resent;
             let refusal = if answered.elapsed() >= RETRY_DEADLINE {
                 Some(self.router.routes.timed_out(self.request.group))
-            } else if !may_wait_on(&mut postponed_since, Instant::now()) {
+            } else if Instant::now() >= given_up {
                 Some(key_locked())
             } else {
-                self.deadline
-                    .filter(|_| !claim.has_begun && !is_decided)
-                    .and_then(Deadline::refusal)
+                deadline.and_then(Deadline::refusal)
             };
             match refusal {
                 None => {}
-                Some(_) if is_decided => return Ok(unknown()),
+                Some(_) if self.is_decided() => return Ok(unknown()),
                 Some(refusal) => {
-                    self.send_last(Client::Answered, hint);
+                    self.send_last(hint);
                     return Err(refusal);
                 }
+            }
+        }
+    }
+
+    /// Whether no further claim can execute the request.
+    fn is_decided(&self) -> bool {
+        self.request.claim.reply.is_some() || self.request.claim.client == Client::Resent
+    }
+
+    /// Takes the answer to the claim that was sent at `asked`. Returns the reply if the copy has ended.
+    fn follow(&mut self, progress: Progress, asked: Instant) -> Option<Reply> {
+        let claim = &mut self.request.claim;
+        match progress {
+            Progress::Begun => claim.has_begun = true,
+            Progress::Committed(reply, write) => {
+                (claim.reply, claim.write) = (Some(reply), write);
+                self.contact.note_answer(asked, Instant::now());
+            }
+            Progress::Replaced if self.is_last || self.overdue.get().is_some() => {
+                return Some(resent());
+            }
+            // The connection's later commands still wait for this one.
+            Progress::Replaced => claim.client = Client::Resent,
+            Progress::Ended(_) if claim.client == Client::Resent => return Some(resent()),
+            // Only the leader that has known the copy all along gives this reply again.
+            Progress::Ended(_) if claim.client == Client::Waiting && self.contact.was_lost => {
+                claim.client = Client::Gone(claim.age);
+            }
+            Progress::Ended(reply) => return Some(reply),
+        }
+        None
+    }
+
+    /// Polls until the copy is to be claimed again.
+    async fn await_news(&mut self, hint: Option<&str>) {
+        let poll =
+            LockPoll { group: self.request.group, waiter: Waiter::Copy(self.request.claim.id) };
+        loop {
+            let asked = Instant::now();
+            let Some(result) = self.router.poll_lock(&poll, hint).await else { return };
+            if self.request.claim.reply.is_some() {
+                self.contact.note_answer(asked, Instant::now());
+            }
+            if result != WaitResult::Nothing {
+                return;
             }
         }
     }
@@ -173,7 +243,10 @@ impl Claimant {
     fn update(&mut self) {
         let claim = &mut self.request.claim;
         if claim.client == Client::Waiting {
-            if let Some(Sender { user, connection, sent, seen, is_gone }) = self.presence.sender() {
+            if let Some(Sender { user, connection, sent, seen, is_gone, is_last }) =
+                self.presence.sender()
+            {
+                self.is_last = is_last;
                 if claim.user.is_empty() {
                     (claim.user, claim.connection, self.sent) = (user, connection, sent);
                 }
@@ -189,51 +262,24 @@ impl Claimant {
         claim.age = self.sent.elapsed();
     }
 
-    /// Returns the client's reply, and sees to it that the leader learns whether that has arrived.
-    /// An identical command waits for this news.
-    fn deliver(mut self, reply: Reply, hint: Option<String>) -> Reply {
-        let is_known = self.request.claim.client.has_timed_out();
-        self.update();
-        match self.request.claim.client {
-            gone @ Client::Gone(after) if gone.has_timed_out() || self.overdue.get().is_some() => {
-                if !is_known {
-                    self.send_last(Client::Missed(after), hint);
-                }
-                if reply.is_error() { reply } else { resent() }
-            }
-            _ => {
-                self.pass_on_receipt(hint);
-                reply
-            }
+    /// Returns the client's reply. A leader of 0.5.0 keeps it for a resend if the client has timed
+    /// out, and otherwise until it hears that the client has it.
+    fn deliver(self, reply: Reply, hint: Option<String>) -> Reply {
+        if self.router.routes.level() >= FormatLevel::SIX {
+            return reply;
         }
+        if self.request.claim.client.has_timed_out() {
+            return if reply.is_error() { reply } else { resent() };
+        }
+        self.send_last(hint);
+        reply
     }
 
-    fn pass_on_receipt(self, hint: Option<String>) {
-        let (mut receipt, presence) = (self.presence.receipt(), Arc::downgrade(&self.presence));
-        let Claimant { router, mut request, sent, .. } = self;
-        (request.claim.client, request.claim.reply) = (Client::Receiving, None);
-        router.clone().routes.workers.spawn(async move {
-            request.claim.client = loop {
-                match tokio::time::timeout(RECEIVING_INTERVAL, &mut receipt).await {
-                    Ok(Ok(closed)) => break Client::Missed(closed.saturating_duration_since(sent)),
-                    Ok(Err(_)) => break Client::Answered,
-                    Err(_) => request.claim.age = sent.elapsed(),
-                }
-                // A close is dated by the last time at which the client was seen.
-                drop(presence.upgrade().and_then(|presence| presence.sender()));
-                // The leader answers if it keeps no reply for this copy.
-                if let Outcome::Done(_) = router.send_claim(&request, hint.as_deref()).await {
-                    return;
-                }
-            };
-            router.send_claim(&request, hint.as_deref()).await;
-        });
-    }
-
-    /// Tells the leader, so that the client's next command need not wait for news of this one.
-    fn send_last(self, client: Client, hint: Option<String>) {
+    /// Tells the leader that no further claim follows.
+    fn send_last(self, hint: Option<String>) {
         let Claimant { router, mut request, .. } = self;
-        (request.claim.client, request.claim.reply) = (client, None);
+        request.claim =
+            Claim { client: Client::Answered, reply: None, write: None, ..request.claim };
         router.clone().routes.workers.spawn(async move {
             router.send_claim(&request, hint.as_deref()).await;
         });

@@ -18,6 +18,7 @@ use crate::router::{RETRY_PAUSE_MAX, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_eval::large_writes::KeyLocked;
+use flotilla_group::messages::claim::Claimed;
 use flotilla_group::messages::exec::{Barrier, Outcome};
 use flotilla_group::messages::script::without_bodies;
 use flotilla_group::messages::transaction::{Ask, Transaction};
@@ -117,10 +118,16 @@ impl Router {
                 }
             }
             let Some(stopped) = retry.left().first() else { return replies };
+            let is_postponed = retry.is_postponed();
             next = match retry.decide(self.may_claim(stopped), Instant::now()) {
                 Decision::Resend { pause, hint } => {
                     if let Some(pause) = pause {
                         Box::pin(sleep(pause)).await;
+                    }
+                    if is_postponed {
+                        let until = limits.deadline().map(|deadline| deadline.last_attempt);
+                        Box::pin(self.await_keys(group, retry.left(), until)).await;
+                        retry.resume(Instant::now());
                     }
                     if self.routes.is_retired(map, group) {
                         return replies;
@@ -128,7 +135,8 @@ impl Router {
                     Attempt::Retry(hint.or_else(|| self.any_replica(session, group)))
                 }
                 Decision::Claim => {
-                    let reply = match Box::pin(self.claim(session, group, stopped, limits)).await {
+                    let request = Claimed::Command(stopped.clone());
+                    let reply = match Box::pin(self.claim(session, group, request, limits)).await {
                         Ok(reply) => reply,
                         Err(_) if self.routes.is_retired(map, group) => return replies,
                         Err(refusal) => break refusal,
@@ -157,11 +165,14 @@ impl Router {
     }
 
     fn may_claim(&self, command: &Command) -> bool {
-        is_claimable(command) && self.routes.map().is_some_and(|map| map.level >= FormatLevel::FIVE)
+        match self.routes.level() {
+            level if command.spec.family == Family::Scripting => level >= FormatLevel::SIX,
+            level => is_claimable(command) && level >= FormatLevel::FIVE,
+        }
     }
 
     /// Waits until the keys of a write that was postponed and not claimed are unlocked. False if
-    /// that could not be confirmed. Unlike a plain read, a transaction always meets the lock.
+    /// that could not be confirmed. At the levels without claims, a transaction meets the lock.
     async fn await_unlock(
         self: &Arc<Self>,
         session: SessionView,

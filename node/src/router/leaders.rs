@@ -3,7 +3,7 @@
 use crate::router::write_batching::BatchSender;
 use crate::router::{RoutingTable, Target};
 use bytes::Bytes;
-use flotilla_group::messages::claim::ClaimRequest;
+use flotilla_group::messages::claim::{ClaimRequest, Claimed};
 use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier, decode_outcomes, encode_barrier_request,
 };
@@ -125,7 +125,11 @@ impl Leaders {
         let Some(client) = self.routes.client(Role::Node, node) else { return refused };
         let payload = request.encode();
         self.forwarded.increment(1);
-        let deadline = forward_deadline(payload.len()) + script_allowance(&self.routes, &[]);
+        let allowance = match &request.request {
+            Claimed::Command(only) => script_allowance(&self.routes, std::slice::from_ref(only)),
+            Claimed::Transaction(_) => long_work_allowance(&self.routes),
+        };
+        let deadline = forward_deadline(payload.len()) + allowance;
         let (to, call) = ((&client, request.group), (kinds::EXEC, payload));
         match call_leader(&self.routes, to, call, deadline).await {
             Ok(answer) => {

@@ -18,7 +18,7 @@
 //! * The writes of a forwarding port follow the home of their namespace; see `forwarding`.
 //! * Commands that a split of their namespace interrupts are planned again; see `replan`.
 //!
-//! A command that waits for a large write is retried for up to an hour. A node without a replica of
+//! A request waits for a large write for up to an hour. A node without a replica of
 //! the group starts at the leader in the map, and retries at other replicas.
 
 mod barrier;
@@ -34,6 +34,7 @@ pub(crate) mod forwarding;
 mod full_disks;
 mod leaders;
 mod leases;
+mod lock_polls;
 mod mixed_slots;
 mod peer_nodes;
 mod policies;
@@ -400,7 +401,8 @@ impl Backend for Router {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, Reply> {
-        let executed = self.execute_transaction(session, transaction, Replying::Final);
+        let limits = BatchLimits::of_request(self.deadline(), None);
+        let executed = self.execute_transaction(session, transaction, Replying::Final, limits);
         Box::pin(async move { executed.await.map_or_else(|refused| refused, |(reply, _)| reply) })
     }
 
@@ -409,7 +411,19 @@ impl Backend for Router {
         session: SessionView,
         transaction: Transaction,
     ) -> BoxFuture<'static, (Reply, Option<Release>)> {
-        let executed = self.execute_transaction(session, transaction, Replying::Provisional);
+        let limits = BatchLimits::of_request(self.deadline(), None);
+        self.transact_within(session, transaction, limits, true)
+    }
+
+    fn transact_within(
+        self: Arc<Self>,
+        session: SessionView,
+        transaction: Transaction,
+        limits: BatchLimits,
+        is_provisional: bool,
+    ) -> BoxFuture<'static, (Reply, Option<Release>)> {
+        let replying = if is_provisional { Replying::Provisional } else { Replying::Final };
+        let executed = self.execute_transaction(session, transaction, replying, limits);
         Box::pin(async move { executed.await.unwrap_or_else(|refused| (refused, None)) })
     }
 

@@ -11,7 +11,7 @@ use std::mem;
 use std::time::{Duration, Instant};
 
 /// How long a command waits for a large one, or a large one for its own steps.
-const POSTPONED_MAX: Duration = Duration::from_secs(3600);
+pub(super) const POSTPONED_MAX: Duration = Duration::from_secs(3600);
 
 /// What to do with the commands that are left.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,6 +69,16 @@ impl<'c> Retry<'c> {
     /// Whether the first command that is left has waited for a large write.
     pub(super) fn was_postponed(&self) -> bool {
         self.postponed_since.is_some()
+    }
+
+    /// Whether the last attempt has met a large write.
+    pub(super) fn is_postponed(&self) -> bool {
+        self.last.is_postponed
+    }
+
+    /// Gives the commands their full time to find a leader, after a wait for a large write.
+    pub(super) fn resume(&mut self, now: Instant) {
+        self.deadline = now + RETRY_DEADLINE;
     }
 
     /// Records outcomes up to the first command that was not applied. `finish` gets each command

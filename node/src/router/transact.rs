@@ -10,9 +10,10 @@ use crate::router::replan::retired;
 use crate::router::retry::may_wait_on;
 use crate::router::split::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
-use crate::server::{ClientPort, Deadline, FOREIGN_GROUP, SessionView};
+use crate::server::{BatchLimits, ClientPort, Deadline, FOREIGN_GROUP, SessionView};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
+use flotilla_group::messages::claim::Claimed;
 use flotilla_group::messages::exec::{Outcome, decode_outcomes};
 use flotilla_group::messages::recorded::{RecordedAsk, Recording};
 use flotilla_group::messages::ticket::Ticket;
@@ -35,8 +36,8 @@ pub(super) enum Replying {
     Final,
     /// Also those that still wait for their [`Release`].
     Provisional,
-    /// As `Provisional`, and the leader records the reply. A single command does not wait for a
-    /// large write, because that takes claims.
+    /// As `Provisional`, and the leader records the reply. The request does not wait for a large
+    /// write if that takes claims.
     Recorded(Recording),
 }
 
@@ -84,7 +85,9 @@ impl Router {
         let at = place(&map, session, keys.iter())?;
         self.count_mixed_keys(&map, session.namespace, "watch", &keys);
         let ask = Ask::Watch(keys.clone());
-        let (group, reply, _) = self.ask_owner(Replying::Final, session, map, at, &ask).await?;
+        let limits = BatchLimits::of_request(self.deadline(), None);
+        let (group, reply, _) =
+            self.ask_owner((Replying::Final, &limits), session, map, at, &ask).await?;
         if reply.is_error() {
             return Err(reply);
         }
@@ -98,6 +101,7 @@ impl Router {
         session: SessionView,
         mut transaction: Transaction,
         replying: Replying,
+        limits: BatchLimits,
     ) -> Result<(Reply, Option<Release>), Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
         transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
@@ -120,34 +124,36 @@ impl Router {
             if transaction.keys().next().is_some() { session.door } else { ClientPort::Plain };
         let session = SessionView { door, ..session };
         let ask = Ask::Transact(transaction);
-        let (_, reply, release) = self.ask_owner(replying, session, map, at, &ask).await?;
+        let (_, reply, release) =
+            self.ask_owner((replying, &limits), session, map, at, &ask).await?;
         Ok((reply, release))
     }
 
     /// Sends a request to the group of its keys, and returns that group with its reply.
     pub(super) async fn ask_by_keys(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         ask: &Ask,
     ) -> Result<(GroupId, Reply), Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
         let at = place_request(&map, session, ask)?;
-        let (group, reply, _) = self.ask_owner(Replying::Final, session, map, at, ask).await?;
+        let limits = BatchLimits::of_request(self.deadline(), None);
+        let (group, reply, _) =
+            self.ask_owner((Replying::Final, &limits), session, map, at, ask).await?;
         Ok((group, reply))
     }
 
     /// Asks the group `at`, or after a split the one that has the request's keys then.
     async fn ask_owner(
-        &self,
-        replying: Replying,
+        self: &Arc<Self>,
+        (replying, limits): (Replying, &BatchLimits),
         session: SessionView,
         mut map: Arc<ClusterMap>,
         mut at: (GroupId, Slot),
         ask: &Ask,
     ) -> Result<(GroupId, Reply, Option<Release>), Reply> {
-        let deadline = self.deadline();
         loop {
-            let (reply, release) = self.ask_for(replying, session, &map, at, ask, deadline).await;
+            let (reply, release) = self.ask_for(replying, session, &map, at, ask, limits).await;
             match self.routes.map_to_replan(&map, &reply) {
                 Some(newer) => map = newer,
                 None => return Ok((at.0, reply, release)),
@@ -158,23 +164,24 @@ impl Router {
 
     /// Sends a request to a group's leader, and retries it while it was definitely not applied.
     pub(super) async fn ask(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         at: (GroupId, Slot),
         ask: Ask,
     ) -> Reply {
-        self.ask_for(Replying::Final, session, map, at, &ask, self.deadline()).await.0
+        let limits = BatchLimits::of_request(self.deadline(), None);
+        self.ask_for(Replying::Final, session, map, at, &ask, &limits).await.0
     }
 
     async fn ask_for(
-        &self,
+        self: &Arc<Self>,
         replying: Replying,
         session: SessionView,
         map: &ClusterMap,
         (group, slot): (GroupId, Slot),
         ask: &Ask,
-        reply_deadline: Option<Deadline>,
+        limits: &BatchLimits,
     ) -> (Reply, Option<Release>) {
         // Only a namespace with a home can wait for a peer.
         let replying = match replying {
@@ -210,6 +217,18 @@ impl Router {
                 Outcome::Unknown if !ask.writes() => {}
                 Outcome::Unknown => return (unknown(), None),
                 Outcome::NotApplied { leader: None } if is_pop => return (try_again(), None),
+                _ if outcome.is_postponed()
+                    && self.routes.level() >= FormatLevel::SIX
+                    && let Ask::Transact(transaction) = ask =>
+                {
+                    if replying.recording().is_some() {
+                        return (key_locked(), None);
+                    }
+                    let request = Claimed::Transaction(transaction.clone());
+                    let (Ok(reply) | Err(reply)) =
+                        Box::pin(self.claim(session, group, request, limits)).await;
+                    return (reply, None);
+                }
                 _ if outcome.is_postponed() => {
                     if replying.is_for_command()
                         || !may_wait_on(&mut postponed_since, Instant::now())
@@ -223,7 +242,7 @@ impl Router {
             if Instant::now() >= deadline {
                 return (self.routes.timed_out(group), None);
             }
-            if let Some(refusal) = reply_deadline.and_then(Deadline::refusal) {
+            if let Some(refusal) = limits.deadline().and_then(Deadline::refusal) {
                 return (refusal, None);
             }
             // The first hint is followed at once. Stale hints must not bounce the request between

@@ -11,7 +11,7 @@
 //! * XREADGROUP with CLAIM looks for idle entries after each poll that times out.
 //! * Polls use separate connections between nodes, so they do not crowd out other calls.
 
-use crate::router::exec::moved_to;
+use crate::router::exec::{key_locked, moved_to};
 use crate::router::split::owner;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target, cross_slot};
 use crate::server::{BlockedClient, SessionView};
@@ -25,7 +25,7 @@ use flotilla_model::Type;
 use flotilla_net::transport::{Class, IN_FLIGHT_CALLS_MAX, kinds};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::ids::{GroupId, Role};
+use flotilla_topology::ids::Role;
 use flotilla_topology::slot::Slot;
 use futures::FutureExt;
 use std::sync::Arc;
@@ -196,6 +196,13 @@ impl Router {
                     waiting.backoff.reset();
                     match self.try_key(session, &waiting.command, &key, popping).await {
                         None => continue,
+                        Some(reply) if popping == Popping::Here && reply == key_locked() => {
+                            tokio::select! {
+                                biased;
+                                ended = blocked.ended() => return ended.reply(),
+                                () = self.await_pop(session, &waiting, &key) => continue,
+                            }
+                        }
                         // Definitely not applied: poll the next leader.
                         Some(reply) if reply.is_try_again() => waiting.pause(None),
                         reply => return reply,
@@ -210,6 +217,19 @@ impl Router {
             }
         }
         Some(Reply::NullArray)
+    }
+
+    /// Waits until no large command keeps a pop from its ready key, within the pop's timeout. Its
+    /// other keys may become ready meanwhile, so a pop of several waits for one poll.
+    async fn await_pop(&self, session: SessionView, waiting: &Waiting, key: &Bytes) {
+        let pop = Awaited::narrowed(&waiting.command, key);
+        let group = self.routes.map().and_then(|map| self.sole_group(&map, session, &pop));
+        let (Some(group), Some(mut left)) = (group, waiting.left()) else { return };
+        if waiting.awaited.keys.len() > 1 {
+            left = left.min(WAIT_MAX);
+        }
+        let until = std::time::Instant::now().checked_add(left);
+        Box::pin(self.await_keys(group, &[pop], until)).await;
     }
 
     /// The streams that have an idle pending entry. Errors are left to the next poll.
@@ -255,10 +275,19 @@ impl Router {
                     None => PollResult::NoLeader(None),
                 };
             }
-            Target::Node(node) => match self.forward_poll(group, &node, wait, popping).await {
-                Ok(result) => result,
-                Err(polled) => return polled,
-            },
+            Target::Node(node) => {
+                let kind =
+                    if popping == Popping::Here { kinds::WAIT } else { kinds::WAIT_ANYWHERE };
+                let (max, payload) = (wait.max, WaitRequest { group, wait }.encode());
+                let Some(result) = self.forward_poll(&node, (kind, payload), max).await else {
+                    return PollResult::Full(Reply::error(format!(
+                        "ERR {POLLS_FORWARDED_MAX} clients of this node are already blocked on \
+                         keys that other nodes lead: connect to another node, or use a \
+                         non-blocking command"
+                    )));
+                };
+                result
+            }
         };
         match result {
             WaitResult::Ready(key) => PollResult::Ready(key),
@@ -272,27 +301,18 @@ impl Router {
         }
     }
 
-    async fn forward_poll(
+    /// Sends a poll with the timeout `max` to another node. `None` if too many are in flight.
+    pub(super) async fn forward_poll(
         &self,
-        group: GroupId,
         node: &str,
-        wait: Wait,
-        popping: Popping,
-    ) -> Result<WaitResult, PollResult> {
-        let elsewhere = || PollResult::NoLeader(None);
-        let client = self.routes.client(Role::Node, node).ok_or_else(elsewhere)?;
-        let _permit = PollPermit::take(&self.polls_forwarded).ok_or_else(|| {
-            PollResult::Full(Reply::error(format!(
-                "ERR {POLLS_FORWARDED_MAX} clients of this node are already blocked on keys that \
-                 other nodes lead: connect to another node, or use a non-blocking command"
-            )))
-        })?;
-        let deadline = wait.max + POLL_GRACE;
-        let payload = WaitRequest { group, wait }.encode();
-        let kind = if popping == Popping::Here { kinds::WAIT } else { kinds::WAIT_ANYWHERE };
-        let called = client.call(Class::Wait, kind, payload, deadline).await;
-        let answer = called.map_err(|_| elsewhere())?;
-        WaitResult::decode(&answer).map_err(|_| elsewhere())
+        (kind, payload): (u16, Bytes),
+        max: Duration,
+    ) -> Option<WaitResult> {
+        let elsewhere = WaitResult::NotLeader { leader: None };
+        let Some(client) = self.routes.client(Role::Node, node) else { return Some(elsewhere) };
+        let _permit = PollPermit::take(&self.polls_forwarded)?;
+        let answer = client.call(Class::Wait, kind, payload, max + POLL_GRACE).await;
+        Some(answer.ok().and_then(|answer| WaitResult::decode(&answer).ok()).unwrap_or(elsewhere))
     }
 
     /// Retries a command on the key that became ready. `None` if it must keep waiting.

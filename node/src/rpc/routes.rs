@@ -63,6 +63,7 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::WAIT | kinds::WAIT_ANYWHERE => {
             (Only(&[Node]), Spawned(|node, it| node.wait(it.kind, it.payload)))
         }
+        kinds::LOCK_POLL => (Only(&[Node]), Spawned(|node, it| node.poll_lock(it.payload))),
         kinds::APPLIED => (Only(&[Node]), Inline(|node, it| node.applied(it.payload))),
         kinds::FEED_POLL => (
             Only(&[Node]),
@@ -173,7 +174,7 @@ mod tests {
         };
         let node = (1..=8)
             .chain(20..=29)
-            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164]);
+            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));

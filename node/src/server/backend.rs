@@ -139,6 +139,22 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async move { (reply.await, None) })
     }
 
+    /// As [`Backend::transact`] or [`Backend::transact_provisionally`], for a client whose deadline
+    /// and connection are in `limits`.
+    fn transact_within(
+        self: Arc<Self>,
+        session: SessionView,
+        transaction: Transaction,
+        _limits: BatchLimits,
+        is_provisional: bool,
+    ) -> BoxFuture<'static, (Reply, Option<Release>)> {
+        if is_provisional {
+            return self.transact_provisionally(session, transaction);
+        }
+        let reply = self.transact(session, transaction);
+        Box::pin(async move { (reply.await, None) })
+    }
+
     /// How many replicas besides the leader have, in their synced logs, every write that was
     /// acknowledged in these namespaces. The first count comes at once; later ones are higher.
     fn replicas_with_writes(self: Arc<Self>, _: Vec<NamespaceId>) -> BoxStream<'static, usize> {

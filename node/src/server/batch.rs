@@ -83,6 +83,8 @@ pub(super) struct Batch<'s, S> {
     subscribes_later: bool,
     /// Further requests of the batch follow the current one.
     has_more: bool,
+    /// The batch has one request.
+    is_single: bool,
     provisional: ProvisionalReplies,
     outgoing: forwarding::Outgoing,
 }
@@ -129,6 +131,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             reply_bytes: 0,
             subscribes_later: false,
             has_more: false,
+            is_single: false,
             provisional: ProvisionalReplies::default(),
             outgoing: forwarding::Outgoing::default(),
         }
@@ -138,6 +141,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     pub(super) async fn execute(mut self, requests: Vec<Vec<Bytes>>) -> Done {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
         let count = requests.len();
+        self.is_single = count == 1;
         self.slots = Vec::with_capacity(count);
         self.sub_batch = Vec::with_capacity(count);
         self.answers = Vec::with_capacity(count);
@@ -480,34 +484,38 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
         limits.presence = writes.then(|| self.session.presence.clone());
         let executing = self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
-        let executed = self.watching(executing).await;
+        let executed = self.watching(executing, self.is_single).await;
         let handled = executed.replies.len() + executed.postponed.len();
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
         executed
     }
 
     /// Waits for commands, and watches the socket once the backend wants to know when the client
-    /// closes it: for these commands, or for an earlier reply that is not written yet.
-    async fn watching<T>(&mut self, executing: impl Future<Output = T>) -> T {
+    /// closes it. `is_last` says that they are one request, and the last of the batch.
+    async fn watching<T>(&mut self, executing: impl Future<Output = T>, is_last: bool) -> T {
         let (presence, mut executing) = (&self.session.presence, std::pin::pin!(executing));
         let unwatched = poll_fn(|cx| match executing.as_mut().poll(cx) {
-            Poll::Pending if presence.is_asked() || presence.owes_receipts() => Poll::Ready(None),
+            Poll::Pending if presence.is_asked() => Poll::Ready(None),
             polled => polled.map(Some),
         });
         match unwatched.await {
             Some(executed) => executed,
-            None => Box::pin(self.watch_client(executing)).await,
+            None => Box::pin(self.watch_client(executing, is_last)).await,
         }
     }
 
-    async fn watch_client<T>(&mut self, mut executing: impl Future<Output = T> + Unpin) -> T {
+    async fn watch_client<T>(
+        &mut self,
+        mut executing: impl Future<Output = T> + Unpin,
+        is_last: bool,
+    ) -> T {
         let presence = self.session.presence.clone();
         presence.watch(&self.session.login.account().name, self.started);
         let since = Instant::now();
         let executed = tokio::select! {
             biased; // the backend must not take a closed connection for an open one
             () = self.socket.await_close() => {
-                presence.note_close(since.elapsed());
+                presence.note_close(since.elapsed(), is_last && self.socket.input.buffer.is_empty());
                 executing.await
             }
             executed = &mut executing => executed,

@@ -92,6 +92,14 @@ impl BatchLimits {
         BatchLimits { kind: Kind::Mixed(bytes_max), ..BatchLimits::new(&[], 0, memory, None) }
     }
 
+    /// Limits for a transaction, whose reply the caller admits.
+    pub(crate) fn of_request(
+        deadline: Option<Deadline>,
+        presence: Option<Arc<Presence>>,
+    ) -> BatchLimits {
+        BatchLimits { deadline, presence, ..BatchLimits::of_writes(usize::MAX, None) }
+    }
+
     /// The reply deadline, if there is one.
     pub fn deadline(&self) -> Option<Deadline> {
         self.deadline

@@ -101,15 +101,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let authenticated = self.session.authenticated;
         let left =
             if authenticated && done.reply_bytes < request_bytes { UNREAD_BYTES_MAX } else { 0 };
-        let written = self.socket.write(done.answers, left).await;
-        let presence = &self.session.presence;
-        if presence.owes_receipts() {
-            let has_closed = presence.closed().is_some();
-            let has_missed =
-                written.is_err() || Box::pin(self.socket.has_missed_replies(has_closed)).await;
-            presence.give_receipts(has_missed);
-        }
-        written?;
+        self.socket.write(done.answers, left).await?;
         if let Some(end) = done.end {
             return Err(end);
         }

@@ -47,7 +47,6 @@ mod pause;
 mod presence;
 mod push;
 mod queued_select;
-mod receipt;
 mod scripting;
 mod session;
 mod settings;

@@ -13,7 +13,6 @@ use super::clients::ClientRecord;
 use super::input::{Input, READ_BYTES_MAX, READ_BYTES_MIN};
 use super::listener::Shared;
 use super::memory::{Charge, FREE_BYTES, ReplyMemory};
-use super::receipt::{RECEIPT_WAIT, Reaction, reaction};
 use bytes::{Buf, BufMut, BytesMut};
 use flotilla_protocol::resp::{Protocol, Reply};
 use std::future::poll_fn;
@@ -286,27 +285,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
                 Ok(bytes) => self.received(bytes),
             }
         }
-    }
-
-    /// Whether the client turns out to have missed the replies that were just written. It
-    /// `has_closed` if that was noticed before.
-    pub(super) async fn has_missed_replies(&mut self, has_closed: bool) -> bool {
-        if !has_closed {
-            if self.has_unread() || !self.input.buffer.is_empty() {
-                return false;
-            }
-            self.input.reserve_small();
-        }
-        let input = (&mut self.input.buffer).limit(READ_BYTES_MIN);
-        let reaction = tokio::select! {
-            biased;
-            reaction = within(RECEIPT_WAIT, reaction(&mut self.stream, input, has_closed)) => reaction,
-            () = self.record.mailbox.ready() => None,
-        };
-        if let Some(Reaction::Input(bytes)) = reaction {
-            self.received(bytes);
-        }
-        reaction == Some(Reaction::Missed)
     }
 
     /// Charges the input, the unsent replies and `more` bytes. False if the budget does not allow

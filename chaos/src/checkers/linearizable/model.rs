@@ -149,7 +149,8 @@ impl Model {
     pub(super) fn step(&self, state: &State, operation: usize) -> Option<State> {
         let Operation { kind, answer, .. } = &self.operations[operation];
         let (reply, next) = apply(state, *kind)?;
-        answer.is_none_or(|answer| answer == reply).then_some(next)
+        let is_unnumbered = (*kind, *answer) == (Kind::Incr, Some(Reply::Done));
+        (is_unnumbered || answer.is_none_or(|answer| answer == reply)).then_some(next)
     }
 }
 

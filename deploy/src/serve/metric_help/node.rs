@@ -97,6 +97,11 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
          place, that this node has prepared (`staged`) or applied (`installed`) as leader. A \
          linked cluster only applies them.",
     ),
+    counter(
+        "flotilla_large_write_waits_total",
+        "",
+        "Large commands, and the writes, transactions and scripts that waited for one.",
+    ),
     counter("flotilla_forwarded_total", "", "Requests forwarded to a leader on another node."),
     counter(
         "flotilla_forwarding_writes_total",

@@ -5,6 +5,7 @@ mod linearizable;
 mod readers;
 mod remote_writes;
 mod resends;
+mod waiting;
 
 use crate::harness::{
     Demo, Redis, TIMEOUT, alone, busy, eventually, light, metric, node_memory, output_text,

@@ -94,6 +94,18 @@ pub fn is_locking(txn: &Txn<'_>, install: &Install) -> io::Result<bool> {
         && txn.load_metadata(install.staged.id.slot, &install.key)?.head.is_locked())
 }
 
+/// Whether a committed write locks its key, and no deletion of the key has overtaken it.
+pub fn is_pending(txn: &Txn<'_>, write: WriteId) -> io::Result<bool> {
+    for install in installs(&txn.view) {
+        let install = install?;
+        if install.staged.id == write {
+            let head = txn.load_metadata(write.slot, &install.key)?.head;
+            return Ok(head.is_locked() && !head.floor.hides(install.stamp));
+        }
+    }
+    Ok(false)
+}
+
 fn cancel(txn: &mut Txn<'_>, install: &Install) {
     match install.staged.pieces - install.next {
         1 => txn.drop_row(install.staged.id.piece(install.next)),
@@ -172,15 +184,15 @@ pub fn install_step(txn: &mut Txn<'_>, turn: &mut Bytes, losers: &mut Losers) ->
     install_step_except(txn, turn, losers, &[])
 }
 
-/// As [`install_step`], but passes over some [guards](guard).
+/// As [`install_step`], but passes over some writes, such as [guards](guard).
 pub fn install_step_except(
     txn: &mut Txn<'_>,
     turn: &mut Bytes,
     losers: &mut Losers,
-    guards: &[WriteId],
+    skipped: &[WriteId],
 ) -> io::Result<bool> {
     let is_due =
-        |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| guards.contains(&it.staged.id));
+        |it: &io::Result<Install>| !it.as_ref().is_ok_and(|it| skipped.contains(&it.staged.id));
     let all = keys::of_kind(keys::INSTALL);
     let later = keys::behind(turn).max(all.start)..all.end;
     let found =

@@ -1,6 +1,9 @@
 //! Fuzz targets for the rows and requests of large writes.
 
-use crate::messages::claim::{Claim, ClaimRequest, Client};
+use super::sample::GROUP;
+use crate::messages::claim::{Claim, ClaimRequest, Claimed, Client};
+use crate::messages::lock_poll::{LockPoll, Waiter};
+use crate::messages::transaction::Transaction;
 use bytes::Bytes;
 use flotilla_base::fuzz::Target;
 use flotilla_model::Type;
@@ -19,6 +22,8 @@ pub(super) fn targets() -> Vec<Target> {
     let removal = Change::removal("g".into(), Vec::new());
     let piece = vec![Change::write("f".into(), "v".into(), 1 << 40), removal];
     let install = Install { key: "k".into(), staged: staged(), stamp: Stamp::ZERO, next: 200 };
+    let polls = [Waiter::Copy(u64::MAX), Waiter::Commands(vec![delete()])]
+        .map(|waiter| LockPoll { group: GROUP, waiter });
     vec![
         Target::new("large-piece", vec![piece], decode_piece, |it| encode_piece(it)),
         Target::new("large-install", vec![install], Install::decode, Install::encode),
@@ -26,18 +31,28 @@ pub(super) fn targets() -> Vec<Target> {
         Target::of_bytes("large-claim", claims(), |bytes| {
             ClaimRequest::decode(bytes).map(|request| request.encode())
         }),
+        Target::new("large-lock-poll", polls.into(), LockPoll::decode, LockPoll::encode),
     ]
 }
 
+fn delete() -> Command {
+    Command::parse(vec!["DEL".into(), "k".into()]).expect("a valid command")
+}
+
 fn claims() -> Vec<Bytes> {
-    let command = Command::parse(vec!["DEL".into(), "k".into()]).expect("a valid command");
     let age = Duration::from_secs(5);
     let encoded = |client| {
         let has_begun = client == Client::Waiting;
-        let reply = has_begun.then_some(Reply::Int(70_000));
-        let claim =
-            Claim { id: u64::MAX, connection: 7, user: "u".into(), age, client, has_begun, reply };
-        ClaimRequest { group: super::sample::GROUP, command: command.clone(), claim }.encode()
+        let (reply, write) = has_begun.then(|| (Reply::Int(70_000), staged().id)).unzip();
+        let (id, user) = (u64::MAX, "u".into());
+        let claim = Claim { id, connection: 7, user, age, client, has_begun, reply, write };
+        let request = match client {
+            Client::Resent => {
+                Claimed::Transaction(Transaction { then: vec![delete()], ..Default::default() })
+            }
+            _ => Claimed::Command(delete()),
+        };
+        ClaimRequest { group: GROUP, request, claim }.encode()
     };
     [
         Client::Waiting,

@@ -8,7 +8,7 @@ use crate::inspect::digest::{
 };
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitRequest, WaitResult};
 use crate::messages::backup::DeletionNote;
-use crate::messages::claim::{Claim, ClaimRequest, Client};
+use crate::messages::claim::{Claim, ClaimRequest, Claimed, Client};
 use crate::messages::exec::{self, Barrier, ExecRequest};
 use crate::messages::sync::{
     AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
@@ -433,8 +433,18 @@ fn claims() -> Target {
     ];
     let request = |client| {
         let (user, reply) = ("u".into(), (client == Client::Answered).then_some(Reply::Ok));
-        let claim = Claim { id: 300, connection: 7, user, age, client, has_begun: true, reply };
-        ClaimRequest { group: GROUP, command: sample_commands().remove(1), claim }.encode()
+        let claim = Claim {
+            id: 300,
+            connection: 7,
+            user,
+            age,
+            client,
+            has_begun: true,
+            reply,
+            write: None,
+        };
+        ClaimRequest { group: GROUP, request: Claimed::Command(sample_commands().remove(1)), claim }
+            .encode()
     };
     Target::of_bytes("claim request", clients.map(request).into(), |bytes| {
         ClaimRequest::decode(bytes).map(|request| request.encode())

@@ -67,7 +67,7 @@ impl Leader {
     ) -> io::Result<()> {
         // A restore installs each large key before it sends more, and before it ends.
         let installed = matches!(step, Step::InPlace(step) if step.may_install())
-            && self.install_piece(rows, clock)?;
+            && (self.install_piece(rows, clock)? || self.is_installing(rows)?);
         let has_stamp = !self.split.is_closed() && !matches!(step, Step::Split(_));
         let at = self.next_context(rows, clock, has_stamp)?;
         let answer = match step {

@@ -234,9 +234,9 @@ impl Leader {
         Ok(())
     }
 
-    /// When [`Leader::rouse_due`] must be called next, or `None` if no client is blocked.
+    /// When [`Leader::rouse_due`] must be called next, or `None` if no poll waits.
     pub fn wait_due(&self) -> Option<Instant> {
-        self.wait_queue.due()
+        self.wait_queue.due().into_iter().chain(self.lock_polls.due()).min()
     }
 
     /// Answers the polls that have timed out, and wakes the next client of each key whose woken
@@ -245,12 +245,13 @@ impl Leader {
         for name in self.wait_queue.time_out(clock.now, &mut self.run.overlay.waited) {
             self.check_key(rows, clock, &name, false)?;
         }
-        Ok(())
+        self.review_lock_polls(rows, clock)
     }
 
     /// Drops all polls without an answer, for a leader that is stepping down.
     pub fn end_waits(&mut self) {
         self.wait_queue = WaitQueue::default();
+        self.lock_polls = Default::default();
     }
 
     /// Reads an awaited key through the overlay, and passes its state to the wait queue.

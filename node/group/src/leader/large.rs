@@ -1,11 +1,12 @@
 //! Schedules the steps of commands that are too large for one entry (see
 //! `flotilla_eval::large_writes`).
 //!
-//! No job waits for these steps. A large command is answered as not applied, and its router keeps
-//! asking while the leader stages its changes. The first attempt after that commits them, and is
+//! No job waits for these steps. A large command is answered as not applied, and its router waits
+//! while the leader stages its changes. The first attempt after that commits them, and is
 //! an ordinary write to the home's gate, to WATCH and to the client. Other writes to the command's
 //! keys are postponed meanwhile. A new leader stages again, but continues what is committed. From
-//! format level 5 those attempts are claims, see `resends`.
+//! format level 5 those attempts are `claims`. From level 6 the router is woken for them (see
+//! `lock_polls`), and below that it repeats them every 50 ms.
 //!
 //! A transaction or script that meets a held key waits as a whole. A blocking command waits within
 //! its own timeout, but `XREADGROUP` of a consumer's history waits as it does without `BLOCK`.
@@ -21,7 +22,7 @@
 //!   command starts again;
 //! * the disk is too full for the next piece;
 //! * the group closes, as when its home moves;
-//! * the command has not been sent for 5 s, not counting up to 2 minutes that the leader spends in
+//! * no attempt or poll has come for 5 s, not counting up to 2 minutes that the leader spends in
 //!   scripts and long transactions.
 //!
 //! After each step the leader pauses for 0.2 ms per command or remote effect that has arrived since
@@ -41,7 +42,7 @@ use crate::sync::incarnation;
 use bytes::Bytes;
 use flotilla_eval::large_writes::{self, Plan, StepLimits};
 use flotilla_eval::{Losers, MeteredRows, Txn};
-use flotilla_model::staged::WriteId;
+use flotilla_model::staged::{Install, Staged, WriteId};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, keys};
 use flotilla_protocol::command::{Command, Id};
@@ -114,6 +115,8 @@ pub(crate) struct LargeCommands {
     staging: VecDeque<Staging>,
     /// Whether the group is known to have nothing to install.
     is_installed: bool,
+    /// Set while the only pieces that are left must wait, at most until this time.
+    resumes_at: Option<Instant>,
     turn: Bytes,
     paused_until: Option<Instant>,
     /// The commands and effects that have arrived since the last step.
@@ -128,9 +131,13 @@ impl LargeCommands {
     /// effect.
     #[inline]
     pub(super) fn holds(&self, command: &Command) -> bool {
-        let is_held = |key: &Bytes| self.staging.iter().any(|it| it.uses(key));
-        (!self.staging.is_empty() && command.spec.is_write() && command.keys().any(is_held))
-            || self.old.holds(command)
+        (self.has_plans() || self.old.has_pins())
+            && command.spec.is_write()
+            && command.keys().any(|key| self.holds_key(key))
+    }
+
+    pub(super) fn holds_key(&self, key: &Bytes) -> bool {
+        self.staging.iter().any(|it| it.uses(key)) || self.old.holds(key)
     }
 
     /// Restarts the commands whose patterns may match a write that did not wait: a bulk deletion,
@@ -149,8 +156,25 @@ impl LargeCommands {
         !self.staging.is_empty()
     }
 
-    pub(super) fn is_staging(&self, command: &Command) -> bool {
-        self.staging.iter().any(|it| it.command == *command)
+    pub(super) fn is_full(&self) -> bool {
+        self.staging.len() >= STAGING_MAX
+    }
+
+    /// The write that is being staged for a command.
+    pub(super) fn plan_of(&self, command: &Command) -> Option<WriteId> {
+        self.staging.iter().find(|it| it.command == *command).map(|it| it.plan.id())
+    }
+
+    /// Whether a write has further pieces to stage.
+    pub(super) fn is_unready(&self, plan: WriteId) -> bool {
+        self.staging.iter().any(|it| it.plan.id() == plan && !it.plan.is_ready())
+    }
+
+    /// Notes that a node still waits for a write.
+    pub(super) fn keep(&mut self, plan: WriteId, now: Instant) {
+        for staging in self.staging.iter_mut().filter(|it| it.plan.id() == plan) {
+            (staging.asked, staging.script_time) = (now, Duration::ZERO);
+        }
     }
 
     /// Notes that a command was sent again. Returns its plan if that is ready to commit.
@@ -170,7 +194,7 @@ impl LargeCommands {
     /// Starts to stage a command, if there is room.
     #[cold]
     pub(super) fn begin(&mut self, command: &Command, plan: Box<Plan>, asked: Instant) {
-        if self.staging.len() < STAGING_MAX {
+        if !self.is_full() {
             let keys = command.keys().cloned().collect();
             self.staging.push_back(Staging {
                 command: command.clone(),
@@ -212,16 +236,29 @@ impl LargeCommands {
 
     /// Call it when a large write may have been committed.
     pub(super) fn expect_install(&mut self) {
-        self.is_installed = false;
+        (self.is_installed, self.resumes_at) = (false, None);
+    }
+
+    /// Call it when a last piece may no longer have to wait.
+    pub(super) fn review_last_pieces(&mut self) {
+        self.resumes_at = None;
+    }
+
+    /// Lets the next step drop the plan of a command that nobody will send again.
+    pub(super) fn abandon(&mut self, command: &Command, now: Instant) {
+        for staging in self.staging.iter_mut().filter(|it| it.command == *command) {
+            staging.asked = now.checked_sub(ABANDONED_AFTER).unwrap_or(now);
+            staging.script_time = Duration::ZERO;
+        }
     }
 }
 
 impl Leader {
     /// When [`Leader::large_step`] has work, if it has any. `past` is any time that has passed.
     pub(crate) fn large_step_due(&self, past: Instant) -> Option<Instant> {
-        let LargeCommands { staging, is_installed, paused_until, .. } = &self.large;
-        if *is_installed && staging.iter().all(|it| it.plan.is_ready()) {
-            return staging.iter().map(Staging::abandoned_at).min();
+        let LargeCommands { staging, is_installed, resumes_at, paused_until, .. } = &self.large;
+        if (*is_installed || resumes_at.is_some()) && staging.iter().all(|it| it.plan.is_ready()) {
+            return staging.iter().map(Staging::abandoned_at).chain(*resumes_at).min();
         }
         (!self.split.is_closed()).then_some(paused_until.unwrap_or(past))
     }
@@ -244,7 +281,8 @@ impl Leader {
     pub(crate) fn large_step(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<()> {
         if self.split.is_closed() {
             self.large.staging.clear();
-            return Ok(());
+            self.large.resumes_at = None;
+            return self.review_lock_polls(rows, clock);
         }
         let began = self.run.now();
         if self.run.overlay.entry_bytes() >= STAGED_AHEAD_BYTES_MAX {
@@ -255,11 +293,13 @@ impl Leader {
         self.close();
         let ended = self.run.now();
         self.large.paused_until = Some(ended + self.large.take_pause(ended - began));
+        self.review_lock_polls(rows, clock)?;
         self.wake(rows, clock, false)
     }
 
-    /// Installs a piece in a new entry, and returns whether there was one. Nothing of it is
-    /// shipped, so the group need not be open.
+    /// Installs a piece in a new entry, and returns whether one was due. Nothing of it is shipped,
+    /// so the group need not be open. A last piece shows the command, so it may have to wait for a
+    /// resend, here (see `resends`) or in the command's own cluster (see `old_values`).
     pub(super) fn install_piece(
         &mut self,
         rows: &dyn Rows,
@@ -271,24 +311,41 @@ impl Leader {
         self.close();
         let at = self.next_context(rows, clock, false)?;
         self.tidy_markers(rows)?;
-        let guards = self.large.old.guards();
+        let (mut skipped, mut resumes_at) = (self.large.old.guards(), None::<Instant>);
+        for install in large_writes::installs(&View::new(rows, &mut self.run.overlay)) {
+            let Install { staged: Staged { id, pieces, .. }, next, .. } = install?;
+            if next + 1 < pieces {
+                continue;
+            }
+            let own = self.resends.holds_last_piece(id, |copy| self.lock_polls.wake_copy(copy));
+            let end = own.or_else(|| self.large.old.holds_last_piece(id, clock.now));
+            if let Some(end) = end.filter(|end| clock.now < *end) {
+                skipped.push(id);
+                resumes_at = Some(resumes_at.map_or(end, |known| known.min(end)));
+            }
+        }
         // For WATCH, the key has changed with the commit.
         self.run.overlay.watches.mute(true);
         let mut txn =
             Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
         let mut losers = Losers::default();
-        let stepped =
-            large_writes::install_step_except(&mut txn, &mut self.large.turn, &mut losers, &guards);
+        let stepped = large_writes::install_step_except(
+            &mut txn,
+            &mut self.large.turn,
+            &mut losers,
+            &skipped,
+        );
         if txn.needs_tick() {
             self.run.observe(at.stamp);
         }
         self.run.overlay.watches.mute(false);
-        self.large.is_installed = !stepped?;
-        if !self.large.is_installed {
+        let has_installed = stepped?;
+        self.large.resumes_at = resumes_at.filter(|_| !has_installed);
+        self.large.is_installed = !has_installed && resumes_at.is_none();
+        if has_installed {
             count_piece("installed");
         }
         record_losers(&mut View::new(rows, &mut self.run.overlay), at.stamp.hlc, &losers)?;
-        let has_installed = !self.large.is_installed;
         self.review_pins(rows, clock)?;
         Ok(has_installed)
     }

@@ -12,11 +12,13 @@
 
 pub(crate) mod backup;
 pub mod blocking;
+mod claims;
 pub(crate) mod home;
 mod indexes;
 pub(crate) mod large;
 #[cfg(test)]
 mod local_expiry_tests;
+mod lock_polls;
 pub mod maintenance;
 mod merge;
 #[cfg(test)]
@@ -41,7 +43,7 @@ use crate::context::{GroupContext, eval_context};
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::{Admission, WriteGate};
 use crate::leader::maintenance::Maintenance;
-use crate::messages::claim::Claim;
+use crate::messages::claim::{Claim, Claimed};
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
 use crate::messages::recorded::{RECORDED_BYTES_MAX, ReplyAddress};
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
@@ -246,6 +248,7 @@ pub struct Leader {
     pub(crate) split: split::Splitting,
     pub(crate) large: large::LargeCommands,
     pub(crate) resends: resends::Resends,
+    lock_polls: lock_polls::LockPolls,
     /// Set while work is evaluated whose reply is recorded.
     reply_address: Option<ReplyAddress>,
 }
@@ -273,6 +276,7 @@ impl Leader {
             split: Default::default(),
             large: Default::default(),
             resends: Default::default(),
+            lock_polls: Default::default(),
             reply_address: None,
         }
     }
@@ -293,7 +297,7 @@ impl Leader {
         self.evaluate_with(rows, clock, work, None)
     }
 
-    /// As [`Leader::evaluate`], for work that may be the one command of a claim.
+    /// As [`Leader::evaluate`], for work that may be the one command or transaction of a claim.
     pub(crate) fn evaluate_with(
         &mut self,
         rows: &dyn Rows,
@@ -319,8 +323,11 @@ impl Leader {
         self.large.note_arrival(&work);
         let is_tracked = self.gate.tracks(&work) && claim.is_none_or(Claim::may_write);
         match (work, claim) {
-            (Work::Exec { commands, answer }, Some(claim)) => {
-                self.claim(rows, clock, &commands[0], claim, answer)?;
+            (Work::Exec { mut commands, answer }, Some(claim)) => {
+                self.claim(rows, clock, (&Claimed::Command(commands.remove(0)), claim), answer)?;
+            }
+            (Work::Ask { ask: Ask::Transact(transaction), answer }, Some(claim)) => {
+                self.claim(rows, clock, (&Claimed::Transaction(transaction), claim), answer)?;
             }
             (work, _) => self.work(rows, clock, work)?,
         }
@@ -437,11 +444,11 @@ impl Leader {
                 Admission::Refused => continue,
                 Admission::NotApplied => break,
             }
+            if self.needs_claim(command) {
+                self.run.postpone(job, index);
+                break;
+            }
             let evaluated = if command.spec.family != Family::Scripting {
-                if self.needs_claim(command) {
-                    self.run.postpone(job, index);
-                    break;
-                }
                 self.command(rows, clock, (job, index), command)
             } else {
                 let now = self.run.now();
@@ -532,7 +539,12 @@ impl Leader {
             {
                 self.large.begin(command, plan, clock.now);
             }
-            return Ok(None);
+            let Some((reply, tick)) = self.read_old_value(at, command)? else { return Ok(None) };
+            if tick {
+                self.run.observe(stamp);
+            }
+            self.run.add(job, index, tick.then_some(stamp), tick);
+            return Ok(Some(reply));
         }
         if let Some(refusal) = refusal.filter(|_| reply.is_error()) {
             reply = refusal;
@@ -545,7 +557,6 @@ impl Leader {
         }
         if wrote {
             self.large.note_write(command);
-            self.resends.note_write(command);
             self.record_reply(&reply);
         }
         self.maintenance.moved |= wrote;

@@ -12,7 +12,7 @@ mod host;
 pub(crate) mod libraries;
 pub mod versions;
 
-use crate::leader::transaction::Draft;
+use crate::leader::transaction::{Draft, Drafted};
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::script::{ScriptCall, wrap_script_error};
 use crate::proposer::JobId;
@@ -61,6 +61,23 @@ impl Leader {
         (job, index): (JobId, usize),
         command: &Command,
     ) -> io::Result<Option<usize>> {
+        let Some(drafted) = self.run_script(rows, clock, (job, index), command)? else {
+            return Ok(None);
+        };
+        let bytes = drafted.as_ref().ok().map(Reply::size);
+        self.record_drafted((job, index), drafted);
+        Ok(bytes)
+    }
+
+    /// As [`Leader::script_command`], but leaves recording the reply to the caller. `None` if it
+    /// lacks the script's body.
+    pub(super) fn run_script(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        (job, index): (JobId, usize),
+        command: &Command,
+    ) -> io::Result<Option<Drafted>> {
         let mut draft = self.begin_draft();
         let reply = match self.script(rows, clock, command, &mut draft)? {
             Ended::Replied(reply) => self.adopt(rows, &mut draft).err().unwrap_or(reply),
@@ -70,9 +87,7 @@ impl Leader {
             Ended::Stopped(error) => draft.discard(error),
             Ended::NeedsBody => return Ok(None),
         };
-        let bytes = reply.size();
-        self.record_draft((job, index), &draft, reply);
-        Ok((!draft.is_postponed).then_some(bytes))
+        Ok(Some(self.add_draft((job, index), draft, reply)))
     }
 
     /// Evaluates a scripting command into a draft.
@@ -102,8 +117,9 @@ impl Leader {
         self.large.add_script_time(self.run.now() - began);
         match ended {
             // Dropping the sandbox frees whatever the script had allocated.
-            Ended::Stopped(_) if draft.is_postponed => {}
-            Ended::Stopped(_) => metrics::counter!("flotilla_scripts_stopped_total").increment(1),
+            Ended::Stopped(_) if !draft.is_postponed() => {
+                metrics::counter!("flotilla_scripts_stopped_total").increment(1)
+            }
             _ => self.sandbox = sandbox.may_be_kept().then_some((sandbox, clock.now)),
         }
         Ok(ended)

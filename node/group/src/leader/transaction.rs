@@ -14,6 +14,7 @@ mod flush;
 mod timer;
 
 use crate::leader::home::Admission;
+use crate::leader::resends::Fingerprint;
 use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::exec::Outcome;
@@ -38,12 +39,15 @@ use tokio::sync::oneshot;
 /// of a transaction, because rows take more space in a draft than in an entry.
 const DRAFT_BYTES_MAX: usize = 64 << 20;
 
+/// The reply of a transaction or a script, or its command that has to wait for a large one.
+pub(super) type Drafted = Result<Reply, Command>;
+
 /// The writes and replies of a transaction or a script so far.
 pub(super) struct Draft {
     timer: Timer,
     pub(super) overlay: Overlay,
-    /// A command has to wait for a large one, so the draft is dropped and its request sent again.
-    pub(super) is_postponed: bool,
+    /// This command has to wait for a large one, so the draft is dropped and its request sent again.
+    postponed: Option<Command>,
     replies: Vec<Reply>,
     reply_bytes: usize,
     /// The error of a flush that stopped half way. The draft must be discarded.
@@ -66,7 +70,7 @@ impl Draft {
         Draft {
             timer: Timer::default(),
             overlay,
-            is_postponed: false,
+            postponed: None,
             replies: Vec::new(),
             reply_bytes: 0,
             failed_flush: None,
@@ -77,6 +81,10 @@ impl Draft {
         }
     }
 
+    pub(super) fn is_postponed(&self) -> bool {
+        self.postponed.is_some()
+    }
+
     /// Whether anything was written.
     pub(super) fn has_writes(&self) -> bool {
         !self.overlay.entry_is_empty()
@@ -84,7 +92,7 @@ impl Draft {
 
     /// An error if the draft exceeds its memory limit, cannot hold a whole flush, or is postponed.
     pub(super) fn too_large(&self) -> Option<Reply> {
-        if self.is_postponed {
+        if self.is_postponed() {
             return Some(key_locked());
         }
         let is_full = self.overlay.entry_bytes() > DRAFT_BYTES_MAX;
@@ -173,7 +181,15 @@ impl Leader {
             Ask::Deletion(note) => self.note_deletion(rows, clock, note, job),
             Ask::Backup(step) => self.backup_step(rows, clock, step, job),
             Ask::Watch(keys) => self.watch(rows, clock, keys, job),
-            Ask::Transact(transaction) => self.transact(rows, clock, transaction, job),
+            Ask::Transact(transaction) => {
+                if self.resends.may_be_resend(|| Fingerprint::of_transaction(transaction)) {
+                    self.run.postpone(job, 0);
+                } else {
+                    let drafted = self.transact(rows, clock, transaction, job)?;
+                    self.record_drafted((job, 0), drafted);
+                }
+                Ok(())
+            }
         }
     }
 
@@ -200,13 +216,14 @@ impl Leader {
         Ok(())
     }
 
-    fn transact(
+    /// Evaluates a transaction into the open entry. The caller records the reply.
+    pub(super) fn transact(
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
         transaction: &Transaction,
         job: JobId,
-    ) -> io::Result<()> {
+    ) -> io::Result<Drafted> {
         let now_ms = self.run.clock_at(clock.wall_ms).ms();
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
         let mut draft = self.begin_draft();
@@ -218,8 +235,7 @@ impl Leader {
                 Reply::NullArray
             }
         };
-        self.record_draft((job, 0), &draft, reply);
-        Ok(())
+        Ok(self.add_draft((job, 0), draft, reply))
     }
 
     /// An empty draft on top of the proposer's overlay.
@@ -230,30 +246,36 @@ impl Leader {
     }
 
     /// Adds a command whose draft was adopted or discarded to the open entry.
-    pub(super) fn record_draft(
+    pub(super) fn add_draft(
         &mut self,
         (job, index): (JobId, usize),
-        draft: &Draft,
+        draft: Draft,
         reply: Reply,
-    ) {
-        if draft.is_postponed {
-            return self.run.postpone(job, index);
+    ) -> Drafted {
+        if let Some(command) = draft.postponed {
+            return Err(command);
         }
         if draft.stamps.is_some() {
             self.record_reply(&reply);
         }
-        let proposer = &mut self.run;
-        proposer.record(job, index, reply);
         let (first, last) = draft.stamps.unzip();
-        proposer.add(job, index, first, draft.ticks);
+        self.run.add(job, index, first, draft.ticks);
         if last > first {
-            proposer.add(job, index, last, draft.ticks);
+            self.run.add(job, index, last, draft.ticks);
+        }
+        Ok(reply)
+    }
+
+    pub(super) fn record_drafted(&mut self, (job, index): (JobId, usize), drafted: Drafted) {
+        match drafted {
+            Ok(reply) => self.run.record(job, index, reply),
+            Err(_) => self.run.postpone(job, index),
         }
     }
 
     /// Moves a draft's writes into the open entry. If they are too large, it discards them.
     pub(super) fn adopt(&mut self, rows: &dyn Rows, draft: &mut Draft) -> Result<(), Reply> {
-        if draft.is_postponed {
+        if draft.is_postponed() {
             return Err(key_locked());
         }
         let bytes = View::new(rows, &mut draft.overlay).log_bytes();
@@ -339,9 +361,18 @@ impl Leader {
             let at = self.next_context(rows, clock, false)?;
             let txn =
                 Txn::new(View::new(rows, &mut self.run.overlay), at).with_policy(&self.policy);
-            let met = flotilla_eval::is_met(&txn, condition)?;
-            draft.is_postponed |= txn.is_postponed();
-            let ticks = txn.needs_tick();
+            let mut met = flotilla_eval::is_met(&txn, condition)?;
+            let mut ticks = txn.needs_tick();
+            if txn.is_postponed() {
+                let args = vec![Bytes::from_static(b"EXISTS"), condition.key.clone()];
+                let read = Command::parse(args).expect("EXISTS takes any key");
+                match self
+                    .on_old_value(at, &read, |txn, _| flotilla_eval::is_met(txn, condition))?
+                {
+                    Some(old) => (met, ticks) = old,
+                    None => draft.postponed = Some(read),
+                }
+            }
             self.note(at, draft, false, ticks);
             if met != Ok(true) {
                 return Ok(met);
@@ -359,7 +390,7 @@ impl Leader {
         draft: &mut Draft,
     ) -> io::Result<Reply> {
         if self.large.holds(command) {
-            draft.is_postponed = true;
+            draft.postponed = Some(command.clone());
             return Ok(key_locked());
         }
         match command.spec.id {
@@ -383,11 +414,15 @@ impl Leader {
         let mut txn = txn.with_marks(&self.marks);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         below.detach(&mut reply);
-        draft.is_postponed |= txn.is_postponed();
-        let (wrote, ticks) = (txn.wrote(), txn.needs_tick());
+        let (wrote, mut ticks) = (txn.wrote(), txn.needs_tick());
+        if txn.is_postponed() {
+            match self.read_old_value(at, command)? {
+                Some(old) => (reply, ticks) = old,
+                None => draft.postponed = Some(command.clone()),
+            }
+        }
         self.note(at, draft, wrote, ticks);
         if wrote {
-            self.resends.note_write(command);
             // Blocked clients are served in the order in which their keys were written.
             self.run.overlay.waited.foretell(command.keys());
         }
@@ -410,7 +445,7 @@ impl Leader {
 
 /// Discards the draft of a transaction that broke a limit.
 fn refused(draft: &mut Draft, reply: Reply) -> Reply {
-    if !draft.is_postponed {
+    if !draft.is_postponed() {
         metrics::counter!("flotilla_transactions_total", "outcome" => "refused").increment(1);
     }
     draft.discard(reply)

@@ -6,6 +6,7 @@ mod events;
 pub mod exec;
 pub mod feed;
 pub mod forwarding;
+pub mod lock_poll;
 pub mod marks;
 pub mod recorded;
 pub mod relay;

@@ -128,7 +128,7 @@ pub fn is_function_call(id: Id) -> bool {
     matches!(id, Id::Fcall | Id::FcallRo)
 }
 
-fn is_script(id: Id) -> bool {
+pub(crate) fn is_script(id: Id) -> bool {
     matches!(id, Id::Eval | Id::EvalRo | Id::EvalSha | Id::EvalShaRo)
 }
 

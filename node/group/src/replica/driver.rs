@@ -496,8 +496,16 @@ impl Evaluator {
     }
 
     async fn evaluate(&mut self, queued: Queued) {
-        let Queued { mut work, provisional, claim, recording, waits_anywhere, prefetch, .. } =
-            queued;
+        let Queued {
+            mut work,
+            provisional,
+            claim,
+            waiter,
+            recording,
+            waits_anywhere,
+            prefetch,
+            ..
+        } = queued;
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };
         if let Some(refusal) = recording.as_ref().and_then(|it| leader.refuse_recording(it))
@@ -509,6 +517,9 @@ impl Evaluator {
             self.lease.admit(leader, &mut work, provisional, &self.applied);
         }
         let evaluated = match work {
+            Work::Wait { answer, .. } if let Some(waiter) = &waiter => {
+                leader.poll_lock(&self.rows, clock, waiter, answer)
+            }
             Work::Wait { wait, answer } if waits_anywhere => {
                 leader.wait_anywhere(&self.rows, clock, wait, answer)
             }
@@ -614,7 +625,7 @@ impl Evaluator {
             && leader.large_step_due(now).is_some_and(|due| due <= now)
     }
 
-    /// Handles the deadlines of blocked clients.
+    /// Handles the deadlines of polls.
     fn wake(&mut self) {
         let clock = self.clock();
         let Some(leader) = &mut self.leader else { return };

@@ -66,8 +66,9 @@ use crate::leader::blocking::{Wait, WaitResult};
 use crate::leader::large::SnapshotRefused;
 use crate::leader::old_values::Published;
 use crate::leader::split::SharedOrder;
-use crate::messages::claim::ClaimRequest;
+use crate::messages::claim::{ClaimRequest, Claimed};
 use crate::messages::exec::Outcome;
+use crate::messages::lock_poll::Waiter;
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
 use crate::messages::transaction::Ask;
 use crate::proposer::EntryOutcome;
@@ -325,9 +326,12 @@ impl Group {
     }
 
     /// Evaluates a claim, if this replica leads.
-    pub async fn claim(&self, ClaimRequest { command, claim, .. }: ClaimRequest) -> Outcome {
+    pub async fn claim(&self, ClaimRequest { request, claim, .. }: ClaimRequest) -> Outcome {
         let (answer, outcomes) = oneshot::channel();
-        let mut queued = Queued::from(Work::Exec { commands: vec![command], answer });
+        let mut queued = Queued::from(match request {
+            Claimed::Command(command) => Work::Exec { commands: vec![command], answer },
+            Claimed::Transaction(only) => Work::Ask { ask: Ask::Transact(only), answer },
+        });
         queued.claim = Some(Box::new(claim));
         if self.work.send(queued).await.is_err() {
             return Outcome::NotApplied { leader: None };
@@ -347,13 +351,18 @@ impl Group {
 
     /// Waits until one of the keys exists or the poll times out, if this replica leads.
     pub async fn wait(&self, wait: Wait) -> WaitResult {
-        self.poll_keys(wait, false).await
+        self.poll(Queued::of_wait(wait, false)).await
     }
 
     /// As [`Group::wait`], but a client that will write also waits in a group that is not an open
     /// home. Merged writes wake it.
     pub async fn wait_anywhere(&self, wait: Wait) -> WaitResult {
-        self.poll_keys(wait, true).await
+        self.poll(Queued::of_wait(wait, true)).await
+    }
+
+    /// Waits until a postponed request may proceed or the poll times out, if this replica leads.
+    pub async fn poll_lock(&self, waiter: Waiter) -> WaitResult {
+        self.poll(Queued::of_waiter(waiter)).await
     }
 
     /// As [`Group::submit`], for the poll of [`Group::wait`] or [`Group::wait_anywhere`].
@@ -366,8 +375,7 @@ impl Group {
         self.work.try_send(queued).map(|()| result).map_err(|_| QueueFull)
     }
 
-    async fn poll_keys(&self, wait: Wait, anywhere: bool) -> WaitResult {
-        let (queued, result) = Queued::of_wait(wait, anywhere);
+    async fn poll(&self, (queued, result): (Queued, oneshot::Receiver<WaitResult>)) -> WaitResult {
         if self.work.send(queued).await.is_err() {
             return WaitResult::NotLeader { leader: None };
         }

@@ -2,11 +2,13 @@
 //! (backpressure).
 
 use crate::leader::Work;
-use crate::leader::blocking::{Wait, WaitResult};
+use crate::leader::blocking::{self, Wait, WaitResult};
 use crate::messages::claim::Claim;
+use crate::messages::lock_poll::Waiter;
 use crate::messages::recorded::Recording;
 use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
+use flotilla_model::Type;
 use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
@@ -23,8 +25,10 @@ pub(crate) struct Queued {
     pub(crate) work: Work,
     /// Receives the reply ahead of its release, if it has to wait for a peer cluster.
     pub(super) provisional: Option<oneshot::Sender<Reply>>,
-    /// Set if the work is the one command of a claim.
+    /// Set if the work is the one command or transaction of a claim.
     pub(super) claim: Option<Box<Claim>>,
+    /// Set if the work is the poll of a request that waits for a large command.
+    pub(super) waiter: Option<Box<Waiter>>,
     /// Set if its reply is to be recorded.
     pub(super) recording: Option<Box<Recording>>,
     /// Set if the work is a poll that also waits outside an open home.
@@ -40,6 +44,7 @@ impl From<Work> for Queued {
             work,
             provisional: None,
             claim: None,
+            waiter: None,
             recording: None,
             waits_anywhere: false,
             prefetch: None,
@@ -53,6 +58,14 @@ impl Queued {
     pub(super) fn of_wait(wait: Wait, anywhere: bool) -> (Queued, oneshot::Receiver<WaitResult>) {
         let (answer, result) = oneshot::channel();
         (Queued { waits_anywhere: anywhere, ..Queued::from(Work::Wait { wait, answer }) }, result)
+    }
+
+    /// The poll of a request that waits for a large command, and the receiver of its result.
+    pub(super) fn of_waiter(waiter: Waiter) -> (Queued, oneshot::Receiver<WaitResult>) {
+        let (keys, waited) = (Vec::new(), Duration::ZERO);
+        let wait = Wait { keys, ty: Type::String, waited, max: blocking::WAIT_MAX };
+        let (queued, result) = Queued::of_wait(wait, false);
+        (Queued { waiter: Some(Box::new(waiter)), ..queued }, result)
     }
 
     /// Whether to shed this work to relieve the storage engine. Only high-volume work that is cheap

@@ -148,3 +148,5 @@ pub const EARLIER_WRITES: u16 = 162;
 pub const ASK_RECORDED: u16 = 163;
 /// Ask a leader for the recorded reply to a forwarded write. Needs format level 5.
 pub const RECORDED_REPLY: u16 = 164;
+/// Ask a leader to respond when a request no longer waits for a large command. Needs format level 6.
+pub const LOCK_POLL: u16 = 165;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 
 /// How deep replies may nest: COMMAND's, the deepest of Redis, has seven levels.
-pub const DEPTH_MAX: usize = 16;
+pub const DEPTH_MAX: usize = 17;
 
 /// The size limit of one command's reply. It fits a frame between nodes together with the replies
 /// before it (`REPLY_BYTES_MAX` in the group crate).
@@ -254,7 +254,7 @@ fn read(input: &mut Decoder<'_>, depth: usize) -> Result<Reply, DecodeError> {
 }
 
 fn below(input: &Decoder<'_>, depth: usize) -> Result<usize, DecodeError> {
-    depth.checked_sub(1).ok_or(input.error("a reply nested at most 16 deep"))
+    depth.checked_sub(1).ok_or(input.error("a reply nested at most 17 deep"))
 }
 
 fn read_items(input: &mut Decoder<'_>, depth: usize) -> Result<Vec<Reply>, DecodeError> {

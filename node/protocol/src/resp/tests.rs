@@ -337,8 +337,8 @@ fn deep_replies_are_refused() {
         reply.to_wire(&mut out);
         Reply::from_wire(&mut Decoder::new(out.as_slice()))
     };
-    assert!(read(&nested(16)).is_ok());
-    assert!(read(&nested(17)).is_err());
+    assert!(read(&nested(17)).is_ok());
+    assert!(read(&nested(18)).is_err());
     let bomb = [7u8, 1].repeat(1_000_000);
     assert!(Reply::from_wire(&mut Decoder::new(&bomb)).is_err());
 }

@@ -73,7 +73,7 @@ impl Router {
     }
 
     async fn send_note(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         scope: &[NamespaceId],

@@ -57,7 +57,7 @@ impl Router {
 
     /// Gives a new copy its peer's setting, and leaves the other databases as they are.
     pub(crate) async fn follow_events(
-        &self,
+        self: &Arc<Self>,
         namespace: NamespaceId,
         value: &str,
     ) -> Result<(), String> {
@@ -72,7 +72,7 @@ impl Router {
 
     /// Sets the flags in the namespaces of `scope`, which has the database number of each.
     async fn set_events(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         scope: &BTreeMap<NamespaceId, u32>,

@@ -12,6 +12,7 @@ use flotilla_client::resp::{Pipeline, ReplyLimits, read_reply_async};
 use flotilla_protocol::command::Id;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -130,7 +131,7 @@ async fn read_status(input: &mut (impl AsyncBufRead + Unpin)) -> Option<Result<(
 impl Router {
     /// Executes MIGRATE. A failed key does not stop the others; the first error is the reply.
     pub(super) async fn migrate(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         args: &[Bytes],

@@ -43,7 +43,7 @@ pub(super) struct Dumped {
 /// A key in a namespace, with the operations that transfers are made of.
 #[derive(Clone, Copy)]
 pub(super) struct KeyAt<'a> {
-    pub(super) router: &'a Router,
+    pub(super) router: &'a Arc<Router>,
     pub(super) session: SessionView,
     pub(super) map: &'a ClusterMap,
     pub(super) key: &'a Bytes,
@@ -236,7 +236,7 @@ pub(in crate::router) fn drop_own_database(
 impl Router {
     /// Executes a COPY that has the option DB.
     pub(super) async fn copy_to_database(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         args: &[Bytes],
@@ -265,7 +265,7 @@ impl Router {
 
     /// Executes MOVE.
     pub(super) async fn move_to_database(
-        &self,
+        self: &Arc<Self>,
         session: SessionView,
         map: &ClusterMap,
         args: &[Bytes],

@@ -101,7 +101,7 @@ impl Router {
         let address = ReplyAddress { cluster, slot, id: request.reply_id? };
         let replying = Replying::Recorded(Recording { address, home: request.home, is_command });
         let (reply, mut release) = self.transact_here(client, transaction, replying).await;
-        if reply == unrecordable() || (is_command && reply == key_locked()) {
+        if reply == unrecordable() || reply == key_locked() {
             return None;
         }
         // A popped element must reach its client even if the link lags, so its reply is made final.
@@ -128,8 +128,10 @@ impl Router {
     ) -> (Reply, Option<Release>) {
         transaction.then.iter_mut().chain(&mut transaction.otherwise).for_each(require_open_home);
         let writes = transaction.commands().any(|command| command.spec.is_write());
-        let work =
-            Box::pin(self.clone().execute_transaction(client.session, transaction, replying));
+        let deadline = client.deadline.or_else(|| self.deadline());
+        let limits = BatchLimits::of_request(deadline, client.presence.clone());
+        let work = self.clone().execute_transaction(client.session, transaction, replying, limits);
+        let work = Box::pin(work);
         let executed = within_deadline(client.deadline, work, writes).await.flatten();
         executed.unwrap_or_else(|refusal| (refusal, None))
     }

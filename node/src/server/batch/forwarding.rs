@@ -166,9 +166,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             stop: Some(self.stop.clone()),
         };
         let executing = self.session.shared.forwarder().execute_at_home(request);
-        let done = self.watching(executing).await;
-        if self.session.presence.closed().is_some() && done.replies.iter().any(Reply::is_try_again)
-        {
+        let done = self.watching(executing, self.is_single).await;
+        if self.session.presence.has_closed() && done.replies.iter().any(Reply::is_try_again) {
             self.end = Some(End::Closing); // the rest of the pipeline would follow a gap
         }
         done

@@ -117,10 +117,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let answers = std::mem::take(&mut self.answers);
         let has_answers = !answers.is_empty();
         self.end = self.socket.write(answers, 0).await.err();
-        if self.session.presence.owes_receipts() {
-            // The rest of the batch does not wait for the client's reaction.
-            self.session.presence.give_receipts(self.end.is_some());
-        }
         self.reply_bytes = 0;
         self.hold();
         if has_answers {

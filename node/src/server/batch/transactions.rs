@@ -2,6 +2,7 @@
 
 use super::{Batch, forwarding, pushes, view_for, within_deadline};
 use crate::server::backend::{ClientPort, SessionView};
+use crate::server::batch_limits::BatchLimits;
 use crate::server::scripting;
 use crate::server::transaction::{Closed, is_report};
 use bytes::Bytes;
@@ -196,18 +197,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
         let writes = transaction.commands().any(|command| command.spec.is_write());
         let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
-        if writes && self.has_more && !needs_final && self.session.pushes.is_none() {
-            let transact = backend.transact_provisionally(view, transaction);
-            let applied = self.watching(within_deadline(deadline, transact, writes)).await;
-            let (reply, release) = applied.unwrap_or_else(|late| (late, None));
-            if let Some(release) = release {
-                self.provisional.push(self.answers.len(), release, deadline);
-            }
-            return self.admit(reply, writes);
+        let limits =
+            BatchLimits::of_request(deadline, writes.then(|| self.session.presence.clone()));
+        let is_provisional =
+            writes && self.has_more && !needs_final && self.session.pushes.is_none();
+        let transact = backend.transact_within(view, transaction, limits, is_provisional);
+        let applied =
+            self.watching(within_deadline(deadline, transact, writes), !self.has_more).await;
+        let (reply, release) = applied.unwrap_or_else(|late| (late, None));
+        if let Some(release) = release {
+            self.provisional.push(self.answers.len(), release, deadline);
         }
-        let transact = backend.transact(view, transaction);
-        let (Ok(reply) | Err(reply)) =
-            self.watching(within_deadline(deadline, transact, writes)).await;
         self.admit(reply, writes)
     }
 }

@@ -6,6 +6,8 @@
 //! * `mark`: the score of one member, which small writes change and a replacement resets.
 //! * `rename N`: whether that `RENAME` has happened, as its source or its target shows.
 
+mod resending;
+
 use super::{address, fill};
 use crate::harness::{Demo, Load, Rounds, TIMEOUT, busy, eventually, show};
 use flotilla_chaos::checkers::exactly_once::Outcome;
@@ -51,12 +53,19 @@ struct Session<'a> {
 impl Session<'_> {
     /// Sends a pipeline once. `None` if it was certainly not applied. A failure ends the connection.
     fn send(&mut self, lines: &[&str]) -> Option<Call> {
+        self.send_within(lines, TIMEOUT)
+    }
+
+    fn send_within(&mut self, lines: &[&str], timeout: Duration) -> Option<Call> {
         std::thread::sleep(PAUSE);
         let connect = Client::connect(&self.run.addresses[self.node], TIMEOUT);
         let mut client = self.client.take().or_else(|| self.runtime.block_on(connect).ok())?;
         let commands = Vec::from_iter(lines.iter().map(|line| Vec::from_iter(line.split(' '))));
         let invoked = self.run.recorder.now();
-        let replies = self.runtime.block_on(client.pipeline::<Vec<&str>, &str>(&commands)).ok();
+        let pipeline = client.pipeline::<Vec<&str>, &str>(&commands);
+        let replies =
+            self.runtime.block_on(async { tokio::time::timeout(timeout, pipeline).await });
+        let replies = replies.ok().and_then(Result::ok);
         let mut call = Call { invoked, returned: self.run.recorder.now(), replies };
         let error = call.replies.iter().flatten().find(|it| matches!(it, Value::Error(_)));
         match error.map(show) {
@@ -214,7 +223,20 @@ struct Run<'a> {
     rename: AtomicUsize,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(addresses: &'a [String], round: usize) -> Run<'a> {
+        let (live, rename) = (format!("{{k}}live{round}"), AtomicUsize::new(0));
+        Run { addresses, live, recorder: Recorder::default(), rename }
+    }
+
+    fn assert_linearizable(&self) {
+        let report = check(&self.recorder.history());
+        println!("{}: {} operations, {} open", self.live, report.operations, report.open);
+        let violations = Vec::from_iter(report.violations.iter().map(|it| it.what.as_str()));
+        assert!(violations.is_empty(), "{}", violations.join("\n"));
+        assert!(report.undecided.is_empty(), "{:?}", report.undecided);
+    }
+
     fn session(&self, number: usize) -> Session<'_> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Session { run: self, number, node: number % NODES, runtime, client: None }
@@ -224,21 +246,10 @@ impl Run<'_> {
 /// Checks the history of a new key, during which the leader is killed once. The `round` decides in
 /// which command that happens.
 fn check_round(demo: &Demo, addresses: &[String], round: usize) {
-    let run = &Run {
-        addresses,
-        live: format!("{{k}}live{round}"),
-        recorder: Recorder::default(),
-        rename: AtomicUsize::new(0),
-    };
+    let run = &Run::new(addresses, round);
     // The successful requests of each reader, of the writer, and of the large commands.
     let done = &[const { AtomicUsize::new(0) }; NODES + 2];
-    let advance = |client: usize, by: usize| {
-        for wanted in (done[client].load(SeqCst) + 1..).take(by) {
-            eventually(&format!("client {client} proceeds"), || {
-                (done[client].load(SeqCst) >= wanted).then_some(()).ok_or_else(String::new)
-            });
-        }
-    };
+    let advance = |client: usize, by: usize| advance(done, client, by);
     run.session(NODES + 1).change(0);
     let client = |number: usize, rounds: Rounds| {
         let mut session = run.session(number);
@@ -262,14 +273,19 @@ fn check_round(demo: &Demo, addresses: &[String], round: usize) {
         demo.ctl(&["restart", &name]);
         (0..done.len()).for_each(|client| advance(client, 2));
     });
-    let report = check(&run.recorder.history());
-    println!("round {round}: {} operations, {} open, of {done:?}", report.operations, report.open);
-    let violations = Vec::from_iter(report.violations.iter().map(|it| it.what.as_str()));
-    assert!(violations.is_empty(), "{}", violations.join("\n"));
-    assert!(report.undecided.is_empty(), "{:?}", report.undecided);
+    run.assert_linearizable();
 }
 
-fn check_rounds(rounds: usize) {
+/// Waits until a client has had so many more successes.
+fn advance(done: &[AtomicUsize], client: usize, by: usize) {
+    for wanted in (done[client].load(SeqCst) + 1..).take(by) {
+        eventually(&format!("client {client} proceeds"), || {
+            (done[client].load(SeqCst) >= wanted).then_some(()).ok_or_else(String::new)
+        });
+    }
+}
+
+fn check_rounds(rounds: usize, check_round: fn(&Demo, &[String], usize)) {
     let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
     demo.wait_for_preferred_leaders();
@@ -283,11 +299,11 @@ fn check_rounds(rounds: usize) {
 
 #[test]
 fn large_commands_are_linearizable_across_the_kill_of_a_leader() {
-    check_rounds(1);
+    check_rounds(1, check_round);
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn large_commands_are_linearizable_across_the_kills_of_many_leaders() {
-    check_rounds(18);
+    check_rounds(18, check_round);
 }

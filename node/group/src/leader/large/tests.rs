@@ -215,6 +215,7 @@ fn pipelines_transactions_and_scripts_wait_without_any_effect() {
         solo.land();
         assert_eq!(outcomes.try_recv().unwrap(), [Outcome::postponed()]);
         assert_eq!(solo.line("EXISTS n"), ":0");
+        assert!(solo.leader.sandbox.is_some(), "the next attempt needs no new Lua state");
     }
 }
 

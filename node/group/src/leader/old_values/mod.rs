@@ -11,10 +11,12 @@
 //!   a rename's own cluster, a write to the source that the rename hides is not joined.
 //! * The release counts as a change for WATCH.
 //! * Another cluster releases its pin before it merges what the origin wrote after its own release
-//!   (see `marker`), and before it accepts writes as the new home.
+//!   (see `marker`), and before it accepts writes as the new home. It waits for that release with
+//!   its last piece, for a limited time (see `remote`).
 //!
 //! These reads wait for the lock instead:
 //! * reads that also name another key, and reads of a key that is being restored from a backup;
+//! * below format level 6, reads in transactions, scripts and pipelines that write;
 //! * all reads, if the command is a `SORT` with patterns, or below format level 5;
 //! * all reads, once other regions have changed some thousands of the key's elements meanwhile.
 //!
@@ -34,12 +36,13 @@ pub(crate) use shared::{OldValue, Published, Snapshot};
 
 use super::{Leader, LeaderClock};
 use bytes::Bytes;
-use flotilla_eval::Txn;
 use flotilla_eval::large_writes::{self, Plan};
+use flotilla_eval::{EvalContext, MeteredRows, Txn};
 use flotilla_model::staged::{Install, WriteId};
 use flotilla_model::view::{Batch, Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_protocol::command::{Command, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::FormatLevel;
 use std::io;
 use std::sync::Arc;
@@ -68,6 +71,9 @@ struct Pin {
     is_announced: bool,
     /// When another cluster's end marker was first held back.
     held_back: Option<Instant>,
+    pinned_at: Instant,
+    /// Until when the last piece waits for that marker, once it is the next.
+    last_piece_due: Option<Instant>,
 }
 
 /// A leader's pins.
@@ -91,11 +97,23 @@ impl Drop for OldValues {
 }
 
 impl OldValues {
-    /// Whether writes to a key must wait, because a command that reads it has yet to take effect.
     #[inline]
-    pub(super) fn holds(&self, command: &Command) -> bool {
-        let is_held = |key: &Bytes| self.pins.iter().any(|pin| pin.held.contains(key));
-        !self.pins.is_empty() && command.spec.is_write() && command.keys().any(is_held)
+    pub(super) fn has_pins(&self) -> bool {
+        !self.pins.is_empty()
+    }
+
+    pub(super) fn has_pin(&self, write: WriteId) -> bool {
+        self.pins.iter().any(|pin| pin.value.id == write)
+    }
+
+    /// Whether writes to a key must wait, because a command that reads it has yet to take effect.
+    pub(super) fn holds(&self, key: &Bytes) -> bool {
+        self.pins.iter().any(|pin| pin.held.contains(key))
+    }
+
+    /// The old value that answers a read.
+    pub(super) fn of(&self, read: &Command) -> Option<&OldValue> {
+        self.pins.iter().map(|pin| &*pin.value).find(|value| value.answers(read))
     }
 
     /// Whether readers get a key's old value.
@@ -124,6 +142,38 @@ fn is_small(pending: &Batch) -> bool {
 }
 
 impl Leader {
+    /// Evaluates on the old value that answers a read which has met a lock. `None` if there is none.
+    /// Also returns whether it saw a key expire.
+    #[cold]
+    pub(super) fn on_old_value<T>(
+        &self,
+        at: EvalContext,
+        read: &Command,
+        evaluate: impl FnOnce(&mut Txn<'_>, &MeteredRows<'_>) -> io::Result<T>,
+    ) -> io::Result<Option<(T, bool)>> {
+        // Below level 6, a node may use a transaction to wait for the unlock.
+        let may_read = !read.spec.is_write() && self.policy.level >= FormatLevel::SIX;
+        let Some(old) = self.large.old.of(read).filter(|_| may_read) else { return Ok(None) };
+        let (snapshot, mut overlay) = (MeteredRows::new(&*old.snapshot), old.overlay());
+        let txn = Txn::new(View::new(&snapshot, &mut overlay), at).with_policy(&self.policy);
+        let mut txn = txn.with_marks(&self.marks);
+        let result = evaluate(&mut txn, &snapshot)?;
+        Ok((!txn.is_postponed()).then(|| (result, txn.needs_tick())))
+    }
+
+    /// As [`Leader::on_old_value`], for the read's reply.
+    pub(super) fn read_old_value(
+        &self,
+        at: EvalContext,
+        read: &Command,
+    ) -> io::Result<Option<(Reply, bool)>> {
+        self.on_old_value(at, read, |txn, rows| {
+            let mut reply = flotilla_eval::command(txn, read)?;
+            rows.detach(&mut reply);
+            Ok(reply)
+        })
+    }
+
     /// The keys' present state, if they may be pinned.
     fn old_value(&self, id: WriteId, keys: Vec<Bytes>) -> io::Result<Option<OldValue>> {
         let OldValues { take_snapshot, pins, .. } = &self.large.old;
@@ -217,6 +267,8 @@ impl Leader {
             since,
             is_announced: false,
             held_back: None,
+            pinned_at: clock.now,
+            last_piece_due: None,
         });
         Ok(old.pins.last_mut())
     }
@@ -273,6 +325,7 @@ impl Leader {
     fn release(&mut self, rows: &dyn Rows, clock: LeaderClock, index: usize) -> io::Result<()> {
         let Pin { value, guards, is_announced, .. } = self.large.old.pins.remove(index);
         self.large.old.published.remove(value.id);
+        self.large.review_last_pieces();
         self.large.old.withheld.publish(rows, &mut self.run.overlay, &value.keys);
         for key in &value.keys {
             self.run.overlay.watches.touch_key(self.policy.slot(key), key);
@@ -325,4 +378,4 @@ impl Leader {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

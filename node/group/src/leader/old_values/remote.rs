@@ -5,23 +5,42 @@
 //! Only a full sync shows a key in parts, as it does for any large key.
 
 use super::marker::Markers;
-use super::{OldValue, is_small};
+use super::{OldValue, OldValues, is_small};
 use crate::leader::{Leader, LeaderClock};
 use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::Cursor;
 use flotilla_eval::Txn;
-use flotilla_model::staged::Install;
+use flotilla_model::staged::{Install, WriteId};
 use flotilla_model::view::{Batch, Rows, View};
 use flotilla_model::{Effect, Type, keys};
 use flotilla_topology::ids::LogId;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// For this long an end marker, and so all later writes of its group, wait for the installation in
 /// this cluster. Readers wait for the rest. A sender takes 5 s without progress for a stall.
 pub(super) const HOLD_BACK_MAX: Duration = Duration::from_secs(4);
+
+/// A last piece waits for its end marker this long, and as long as the earlier pieces took. That
+/// covers the origin's wait for a resend, and an origin that is half as fast. The key's writers in
+/// this cluster wait no longer than that for a link that is cut.
+pub(super) const MARKER_WAIT_MAX: Duration = Duration::from_secs(4);
+
+impl OldValues {
+    /// Until when the last piece of another cluster's write waits for its end marker.
+    pub(in crate::leader) fn holds_last_piece(
+        &mut self,
+        write: WriteId,
+        now: Instant,
+    ) -> Option<Instant> {
+        let pin = self.pins.iter_mut().find(|pin| pin.value.id == write)?;
+        let due = now + MARKER_WAIT_MAX + now.saturating_duration_since(pin.pinned_at);
+        let awaits_marker = pin.held.is_empty() && pin.held_back.is_none();
+        awaits_marker.then(|| *pin.last_piece_due.get_or_insert(due))
+    }
+}
 
 /// What a batch means for the pins.
 pub(in crate::leader) enum Arrival {
@@ -77,7 +96,8 @@ impl Leader {
         let Markers { begun, ended } = Markers::of(batch, cursor.index);
         let mut is_held_back = false;
         for pin in self.large.old.pins.iter_mut().filter(|pin| ended.contains(&pin.value.id)) {
-            is_held_back |= clock.now < *pin.held_back.get_or_insert(clock.now) + HOLD_BACK_MAX;
+            let since = *pin.held_back.get_or_insert(clock.now);
+            is_held_back |= pin.last_piece_due.is_none() && clock.now < since + HOLD_BACK_MAX;
         }
         // A home's writers may wait for this cluster.
         if is_held_back && !self.policy.has_home {

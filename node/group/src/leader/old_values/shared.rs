@@ -26,6 +26,13 @@ pub(crate) struct OldValue {
 }
 
 impl OldValue {
+    /// Whether it has all keys of a read.
+    pub(super) fn answers(&self, read: &Command) -> bool {
+        let has_pattern =
+            read.spec.id == Id::SortRo && read.args[2..].iter().any(|word| word.contains(&b'*'));
+        read.first_key().is_some() && !has_pattern && read.keys().all(|key| self.keys.contains(key))
+    }
+
     /// The overlay to read the snapshot through. Its first entry is open.
     pub(crate) fn overlay(&self) -> Overlay {
         let mut overlay = Overlay::new();
@@ -43,13 +50,8 @@ impl Published {
     /// The old value that has all keys of a read. `applied` is the replica's state after the read's
     /// barrier: a later leader may have ended the command, and an entry may not be committed yet.
     pub(crate) fn of(&self, read: &Command, applied: SequenceGuard) -> Option<Arc<OldValue>> {
-        read.first_key()?;
-        if read.spec.id == Id::SortRo && read.args[2..].iter().any(|word| word.contains(&b'*')) {
-            return None; // a pattern names further keys
-        }
         let is_applied = |old: &OldValue| old.term == applied.term && old.seq < applied.next_seq;
-        let has_keys = |old: &OldValue| read.keys().all(|key| old.keys.contains(key));
-        self.0.lock().iter().rfind(|old| is_applied(old) && has_keys(old)).cloned()
+        self.0.lock().iter().rfind(|old| is_applied(old) && old.answers(read)).cloned()
     }
 
     /// Adds a pin's latest value. Entries before `in_flight` are applied.

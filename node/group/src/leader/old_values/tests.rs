@@ -1,10 +1,12 @@
 use super::events::WITHHELD_BYTES_MAX;
-use super::remote::HOLD_BACK_MAX;
+use super::remote::{HOLD_BACK_MAX, MARKER_WAIT_MAX};
 use super::*;
 use crate::leader::Work;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
+use crate::messages::script::seal_unrestricted;
 use crate::messages::sync::RemoteEffect;
-use crate::testing::{Solo, command, remote_batch, show};
+use crate::messages::transaction::Ask;
+use crate::testing::{Solo, command, multi, remote_batch, show};
 use flotilla_eval::FlushStep;
 use flotilla_eval::notify::parse_flags;
 use flotilla_model::entry::{RowOp, SequenceGuard};
@@ -17,7 +19,7 @@ const READS: [&str; 5] =
     ["ZRANGE live 0 -1 WITHSCORES", "ZCARD live", "ZRANGE new 0 -1", "ZRANK live m7", "EXISTS new"];
 
 /// Gives the leader a snapshot of the rows as they are now.
-fn offer_snapshot(solo: &mut Solo) {
+pub(in crate::leader) fn offer_snapshot(solo: &mut Solo) {
     let rows: Snapshot = Arc::new(solo.rows.clone());
     solo.leader.large.old.take_snapshot = Some(Box::new(move || Ok(Arc::clone(&rows))));
 }
@@ -166,7 +168,25 @@ fn nothing_shows_a_command_before_its_readers_see_it() {
 
     commit(solo, "RENAME new live");
     assert_eq!(solo.attempt("SETNX new x"), None);
-    assert_eq!(solo.attempt("EXISTS new"), None, "as in a transaction");
+    assert_eq!(solo.attempt("EXISTS new").unwrap(), ":1", "as in a pipeline that writes");
+}
+
+#[test]
+fn transactions_and_scripts_read_the_old_values_from_level_6() {
+    let solo = &mut filled(true);
+    let lines = ["ZCARD live", "ZRANK live m7", "EXISTS new", "EXISTS other"];
+    let old = solo.transact(Vec::new(), &lines);
+    let script = seal_unrestricted(command("EVAL_RO return(redis.call('zscore','live','m7')) 0"));
+    commit(solo, "RENAME new live");
+    assert_eq!(solo.transact(Vec::new(), &lines), old);
+    assert_eq!(show(&solo.exec(vec![script])[0]), "$1 7");
+    assert_eq!(solo.txn("TXN IF new EXISTS THEN 2 ZCARD new"), "*2 :1 *1 :20");
+    for (level, line) in [(FormatLevel::SIX, "ZADD live 1 x"), (FormatLevel::FIVE, "ZCARD live")] {
+        solo.leader.policy.level = level;
+        let mut outcomes = solo.begin(Ask::Transact(multi(Vec::new(), &["ZCARD live", line])));
+        solo.land();
+        assert!(outcomes.try_recv().unwrap()[0].is_postponed(), "{line}");
+    }
 }
 
 #[test]
@@ -298,6 +318,7 @@ fn caches_subscribers_watchers_and_blocked_clients_learn_of_the_unlock_in_both_c
             assert_eq!(&reads(solo), old);
             assert!(events(solo).is_empty() && blocked.try_recv().is_err());
             watches = solo.watches("new");
+            solo.waited += Duration::from_secs(1); // the peer gets no end marker
             solo.step();
         }
         // The feed invalidates the keys whose metadata rows an entry writes.
@@ -412,6 +433,29 @@ fn another_cluster_serves_old_values_but_never_with_a_later_write_of_the_origin(
         peer.solo.finish_steps();
         assert_eq!(reads(&mut peer.solo), reads(home));
         assert!(!has(&peer.solo, keys::PIECE) && !has(home, keys::PIECE));
+    }
+}
+
+#[test]
+fn another_cluster_keeps_its_last_piece_for_the_end_marker_but_not_for_a_cut_link() {
+    for is_cut in [false, true] {
+        let home = &mut filled(true);
+        let mut peer = Peer::of(home);
+        let old = reads(home);
+        commit(home, "RENAME new live");
+        assert!(peer.follow(home));
+        (0..30).for_each(|_| peer.solo.step());
+        assert_eq!(reads(&mut peer.solo), old);
+        let due = peer.solo.waited + MARKER_WAIT_MAX;
+        assert_eq!(peer.solo.leader.large_step_due(peer.solo.waited), Some(due));
+        home.finish_steps();
+        if is_cut {
+            peer.solo.waited = due;
+        } else {
+            assert!(peer.follow(home), "the marker is not held back");
+        }
+        peer.solo.step();
+        assert_eq!(reads(&mut peer.solo), reads(home));
     }
 }
 

@@ -81,7 +81,7 @@ impl Commands<'_> {
     /// keys. A postponed call counts when it is repeated.
     pub(super) fn count_mixed(&self, name: &'static str, declared: &[Bytes]) {
         let is_in_slot = |key: &Bytes| Some(self.leader.policy.slot(key)) == self.draft.slot;
-        if self.mixed && !self.draft.is_postponed && declared.iter().all(is_in_slot) {
+        if self.mixed && !self.draft.is_postponed() && declared.iter().all(is_in_slot) {
             self.leader.mixed_scripts.count(name);
         }
     }
