@@ -6,7 +6,7 @@
 //! * Between two claims, a poll waits until the leader has news or the client disconnects.
 //! * The claims go on when the client disconnects.
 //! * At the reply deadline, a request that has begun goes on in a task of its own, and its client
-//!   gets an unknown outcome. Any other is refused.
+//!   gets an unknown outcome. Any other is refused. A client that has gone has no deadline.
 //! * The reply of one execution reaches at most one client.
 
 use crate::router::exec::{key_locked, unknown};
@@ -54,6 +54,10 @@ struct Claimant {
     /// Nothing is left of its connection, so no later request has to wait for it.
     is_last: bool,
     contact: Contact,
+    /// When a leader last answered a claim or a poll.
+    answered: Instant,
+    /// The node to try next, if this one has no replica that knows the leader.
+    hint: Option<String>,
 }
 
 /// Whether a leader may have taken the node of a committed copy for failed, and so have given its
@@ -98,12 +102,17 @@ impl Router {
             overdue: overdue.clone(),
             is_last: false,
             contact: Contact::default(),
+            answered: Instant::now(),
+            hint: None,
         };
         claimant.update();
         let mut claiming = Box::pin(claimant.run(writes));
         let Some(deadline) = limits.deadline() else { return claiming.await };
         if let Some(result) = deadline.limit(&mut claiming).await {
             return result;
+        }
+        if presence.has_closed() {
+            return claiming.await;
         }
         overdue.get_or_init(Instant::now);
         presence.renumber();
@@ -125,8 +134,7 @@ impl Router {
 impl Claimant {
     async fn run(mut self, writes: bool) -> Result<Reply, Reply> {
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
-        let (mut hint, presence) = (None::<String>, self.presence.clone());
-        let (mut asked, mut answered) = (Instant::now(), Instant::now());
+        let (mut asked, presence) = (Instant::now(), self.presence.clone());
         let given_up = asked + POSTPONED_MAX;
         loop {
             sleep_until((asked + backoff.next_pause()).into()).await;
@@ -134,16 +142,16 @@ impl Claimant {
             self.update();
             let was_decided = self.is_decided();
             asked = Instant::now();
-            let outcome = self.router.send_claim(&self.request, hint.as_deref()).await;
+            let outcome = self.router.send_claim(&self.request, self.hint.as_deref()).await;
             let is_answer = outcome.is_postponed() || matches!(outcome, Outcome::Done(_));
-            if is_answer && self.request.claim.reply.is_some() {
-                self.contact.note_answer(asked, Instant::now());
+            if is_answer {
+                self.note_answer(asked);
             }
             match outcome {
                 Outcome::Done(reply) => match Progress::of(reply) {
                     Ok(progress) => {
                         if let Some(reply) = self.follow(progress, asked) {
-                            return Ok(self.deliver(reply, hint));
+                            return Ok(self.deliver(reply));
                         }
                     }
                     Err(_) if was_decided => return Ok(unknown()),
@@ -151,46 +159,69 @@ impl Claimant {
                 },
                 Outcome::Unknown if writes && !was_decided => return Ok(unknown()),
                 _ if is_answer => {}
-                Outcome::NotApplied { leader: Some(leader) } => hint = Some(leader),
-                _ => hint = self.router.any_replica(self.session, self.request.group),
+                Outcome::NotApplied { leader } => self.note_refusal(leader),
+                _ => self.note_refusal(None),
             }
-            let deadline =
-                self.deadline.filter(|_| !self.request.claim.has_begun && !self.is_decided());
             if is_answer {
-                let until = deadline.map_or(given_up, |it| it.last_attempt.min(given_up));
+                let until = self.deadline().map_or(given_up, |it| it.last_attempt.min(given_up));
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    _ = timeout_at(until.into(), self.await_news(hint.as_deref())) => {}
+                    _ = timeout_at(until.into(), self.await_news()) => {}
                 }
-                answered = Instant::now();
-            } else if let Some(map) = self.router.routes.map()
-                && is_replaced(&map, self.session.namespace, self.request.group)
-            {
-                // A group freezes only between large commands, so a committed one has ended. The
-                // request of a client that is gone may have been executed for a resent copy.
-                self.contact.note_answer(asked, Instant::now());
-                return match (self.request.claim.client, self.request.claim.reply.take()) {
-                    (Client::Waiting, None) => Err(retired()),
-                    (Client::Waiting, Some(reply)) if !self.contact.was_lost => Ok(reply),
-                    _ => Ok(unknown()),
-                };
+            } else if self.is_retired() {
+                return self.after_split(asked);
             }
-            let refusal = if answered.elapsed() >= RETRY_DEADLINE {
+            let refusal = if !is_answer && self.answered.elapsed() >= RETRY_DEADLINE {
                 Some(self.router.routes.timed_out(self.request.group))
             } else if Instant::now() >= given_up {
                 Some(key_locked())
             } else {
-                deadline.and_then(Deadline::refusal)
+                self.deadline().and_then(Deadline::refusal)
             };
             match refusal {
                 None => {}
                 Some(_) if self.is_decided() => return Ok(unknown()),
                 Some(refusal) => {
-                    self.send_last(hint);
+                    self.send_last();
                     return Err(refusal);
                 }
             }
+        }
+    }
+
+    /// The reply deadline, if the request is to be refused at it.
+    fn deadline(&self) -> Option<Deadline> {
+        let goes_on = self.request.claim.has_begun || self.is_decided();
+        self.deadline.filter(|_| !goes_on && !self.presence.has_closed())
+    }
+
+    /// Notes that a leader has answered what was sent at `asked`.
+    fn note_answer(&mut self, asked: Instant) {
+        self.answered = Instant::now();
+        if self.request.claim.reply.is_some() {
+            self.contact.note_answer(asked, self.answered);
+        }
+    }
+
+    fn note_refusal(&mut self, leader: Option<String>) {
+        self.hint = leader.or_else(|| self.router.any_replica(self.session, self.request.group));
+    }
+
+    fn is_retired(&self) -> bool {
+        let map = self.router.routes.map();
+        map.is_some_and(|map| is_replaced(&map, self.session.namespace, self.request.group))
+    }
+
+    /// The result once a split has retired the group. A group freezes only between large commands,
+    /// so a committed one has ended. The resend of a client that has timed out runs in the child.
+    fn after_split(&mut self, asked: Instant) -> Result<Reply, Reply> {
+        self.contact.note_answer(asked, Instant::now());
+        let Claim { client, reply, .. } = &mut self.request.claim;
+        match (*client, reply.take()) {
+            (Client::Waiting, Some(reply)) if !self.contact.was_lost => Ok(reply),
+            (Client::Waiting | Client::Gone(_), None) if !client.has_timed_out() => Err(retired()),
+            _ => Ok(unknown()),
         }
     }
 
@@ -223,18 +254,23 @@ impl Claimant {
         None
     }
 
-    /// Polls until the copy is to be claimed again.
-    async fn await_news(&mut self, hint: Option<&str>) {
-        let poll =
-            LockPoll { group: self.request.group, waiter: Waiter::Copy(self.request.claim.id) };
+    /// Polls until the copy is to be claimed again. Polls also find the next leader, because a claim
+    /// that goes to a failed one has an unknown outcome.
+    async fn await_news(&mut self) {
+        let waiter = Waiter::Copy(self.request.claim.id);
+        let poll = LockPoll { group: self.request.group, waiter };
         loop {
             let asked = Instant::now();
-            let Some(result) = self.router.poll_lock(&poll, hint).await else { return };
-            if self.request.claim.reply.is_some() {
-                self.contact.note_answer(asked, Instant::now());
-            }
-            if result != WaitResult::Nothing {
-                return;
+            match self.router.poll_lock(&poll, self.hint.as_deref()).await {
+                WaitResult::Nothing => self.note_answer(asked),
+                WaitResult::Ready(_) => return self.note_answer(asked),
+                WaitResult::NotLeader { leader }
+                    if self.answered.elapsed() < RETRY_DEADLINE && !self.is_retired() =>
+                {
+                    self.note_refusal(leader);
+                    sleep_until((asked + RETRY_PAUSE_MAX).into()).await;
+                }
+                WaitResult::NotLeader { .. } | WaitResult::Full => return,
             }
         }
     }
@@ -264,20 +300,20 @@ impl Claimant {
 
     /// Returns the client's reply. A leader of 0.5.0 keeps it for a resend if the client has timed
     /// out, and otherwise until it hears that the client has it.
-    fn deliver(self, reply: Reply, hint: Option<String>) -> Reply {
+    fn deliver(self, reply: Reply) -> Reply {
         if self.router.routes.level() >= FormatLevel::SIX {
             return reply;
         }
         if self.request.claim.client.has_timed_out() {
             return if reply.is_error() { reply } else { resent() };
         }
-        self.send_last(hint);
+        self.send_last();
         reply
     }
 
     /// Tells the leader that no further claim follows.
-    fn send_last(self, hint: Option<String>) {
-        let Claimant { router, mut request, .. } = self;
+    fn send_last(self) {
+        let Claimant { router, mut request, hint, .. } = self;
         request.claim =
             Claim { client: Client::Answered, reply: None, write: None, ..request.claim };
         router.clone().routes.workers.spawn(async move {
@@ -292,4 +328,54 @@ fn resent() -> Reply {
         "UNKNOWN outcome: this client seemed to have disconnected, so its reply goes to an \
          identical command of another connection",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::router::tests::{command, leaderless, session};
+    use std::time::Duration;
+
+    fn claimant(client: Client) -> Claimant {
+        let (request, claim) = (Claimed::Command(command("LTRIM q 1 -1")), Claim::first(1));
+        Claimant {
+            router: leaderless(),
+            session: session(),
+            request: ClaimRequest { group: GroupId(1), request, claim: Claim { client, ..claim } },
+            presence: Arc::default(),
+            sent: Instant::now(),
+            deadline: None,
+            overdue: Arc::default(),
+            is_last: false,
+            contact: Contact::default(),
+            answered: Instant::now(),
+            hint: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_that_was_silent_since_the_commit_asks_again_whether_the_reply_is_its_own() {
+        for silence in [Duration::ZERO, SILENCE_MAX] {
+            let (mut claimant, asked) = (claimant(Client::Waiting), Instant::now());
+            assert_eq!(claimant.follow(Progress::Committed(Reply::Ok, None), asked), None);
+            claimant.contact.note_answer(asked + silence, asked + silence);
+            if !silence.is_zero() {
+                assert_eq!(claimant.follow(Progress::Ended(Reply::Ok), asked), None);
+                assert!(matches!(claimant.request.claim.client, Client::Gone(_)));
+            }
+            assert_eq!(claimant.follow(Progress::Ended(Reply::Ok), asked), Some(Reply::Ok));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_write_follows_a_split_unless_its_client_has_timed_out() {
+        for (client, result) in [
+            (Client::Waiting, Err(retired())),
+            (Client::Gone(Duration::ZERO), Err(retired())),
+            (Client::Gone(CLIENT_TIMEOUT_MIN), Ok(unknown())),
+            (Client::Resent, Ok(unknown())),
+        ] {
+            assert_eq!(claimant(client).after_split(Instant::now()), result, "{client:?}");
+        }
+    }
 }

@@ -13,24 +13,26 @@ use flotilla_protocol::command::Command;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::FormatLevel;
 use std::time::Instant;
-use tokio::time::timeout_at;
+use tokio::time::{sleep, timeout_at};
 
 impl Router {
-    /// Sends one poll. `None` if no leader has accepted it.
-    pub(super) async fn poll_lock(
-        &self,
-        poll: &LockPoll,
-        hint: Option<&str>,
-    ) -> Option<WaitResult> {
-        let map = self.routes.map().filter(|map| map.level >= FormatLevel::SIX)?;
-        let result = match self.routes.leader(&map, poll.group, hint) {
-            Target::Unknown => return None,
-            Target::Local(leader) => leader.poll_lock(poll.waiter.clone()).await,
-            Target::Node(node) => {
-                self.forward_poll(&node, (kinds::LOCK_POLL, poll.encode()), WAIT_MAX).await?
+    /// Sends one poll. `Full` comes only after the time that a poll may take, so that the requests
+    /// beyond a limit cost little.
+    pub(super) async fn poll_lock(&self, poll: &LockPoll, hint: Option<&str>) -> WaitResult {
+        let map = self.routes.map().filter(|map| map.level >= FormatLevel::SIX);
+        let result = match map.map(|map| self.routes.leader(&map, poll.group, hint)) {
+            None => return WaitResult::Full,
+            Some(Target::Unknown) => WaitResult::NotLeader { leader: None },
+            Some(Target::Local(leader)) => leader.poll_lock(poll.waiter.clone()).await,
+            Some(Target::Node(node)) => {
+                let polled = self.forward_poll(&node, (kinds::LOCK_POLL, poll.encode()), WAIT_MAX);
+                polled.await.unwrap_or(WaitResult::Full)
             }
         };
-        matches!(result, WaitResult::Ready(_) | WaitResult::Nothing).then_some(result)
+        if result == WaitResult::Full {
+            sleep(WAIT_MAX).await;
+        }
+        result
     }
 
     /// Waits for the keys of postponed commands that are not claimed. Reads are postponed together,
@@ -45,8 +47,7 @@ impl Router {
         let waiter =
             Waiter::Commands(commands[..if are_reads { commands.len() } else { 1 }].to_vec());
         let (poll, longest) = (LockPoll { group, waiter }, Instant::now() + POSTPONED_MAX);
-        let polling =
-            async { while self.poll_lock(&poll, None).await == Some(WaitResult::Nothing) {} };
+        let polling = async { while self.poll_lock(&poll, None).await == WaitResult::Nothing {} };
         let _ = timeout_at(until.map_or(longest, |until| until.min(longest)).into(), polling).await;
     }
 }

@@ -2,6 +2,7 @@
 
 use super::*;
 use flotilla_base::threads::Workers;
+use flotilla_group::messages::claim::Claimed;
 use flotilla_group::messages::transaction::WatchStart;
 use flotilla_protocol::resp::Protocol;
 use flotilla_raft::Pace;
@@ -100,10 +101,10 @@ async fn the_first_attempt_of_a_blocking_command_does_not_wait_for_a_leader() {
 /// A connection names its client only while the backend yields, and a resend needs that name.
 #[tokio::test]
 async fn a_claim_yields_to_its_connection_although_its_deadline_has_passed() {
-    let (router, write) = (leaderless(), command("DEL k"));
+    let (router, write) = (leaderless(), Claimed::Command(command("DEL k")));
     let passed = Deadline::after(Instant::now() - Duration::from_secs(1), Duration::ZERO);
     let limits = BatchLimits::new(&[], 0, None, Some(passed));
-    let mut claiming = Box::pin(router.claim(session(), GroupId(1), &write, &limits));
+    let mut claiming = Box::pin(router.claim(session(), GroupId(1), write, &limits));
     assert!(futures::poll!(&mut claiming).is_pending());
     assert!(claiming.await.is_ok_and(|reply| reply.may_have_written()));
 }

@@ -385,7 +385,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     fn deadline(&self) -> Option<Deadline> {
-        let length = self.session.shared.reply_deadline?;
+        let length =
+            self.session.shared.reply_deadline.filter(|_| !self.session.presence.has_closed())?;
         Some(Deadline::after(self.unanswered_since, length))
     }
 

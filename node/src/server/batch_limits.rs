@@ -100,14 +100,14 @@ impl BatchLimits {
         BatchLimits { deadline, presence, ..BatchLimits::of_writes(usize::MAX, None) }
     }
 
-    /// The reply deadline, if there is one.
+    /// The reply deadline, if there is one. It ends if the client closes while its batch waits.
     pub fn deadline(&self) -> Option<Deadline> {
-        self.deadline
+        self.deadline.filter(|_| !self.presence.as_ref().is_some_and(|it| it.has_closed()))
     }
 
     /// The reply to commands that have not started yet, if no more may start.
     pub fn refusal(&self) -> Option<Reply> {
-        self.beyond(self.bytes.load(Relaxed)).or_else(|| self.deadline?.refusal())
+        self.beyond(self.bytes.load(Relaxed)).or_else(|| self.deadline()?.refusal())
     }
 
     /// The reply to further commands, if `bytes` of replies exceed the batch's limit.

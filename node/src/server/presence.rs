@@ -62,7 +62,7 @@ impl Presence {
     }
 
     /// Whether the client has closed, as noticed while its commands ran.
-    pub(super) fn has_closed(&self) -> bool {
+    pub(crate) fn has_closed(&self) -> bool {
         self.sender.lock().as_ref().is_some_and(|sender| sender.is_gone)
     }
 

@@ -97,6 +97,12 @@ impl Installation {
         }
     }
 
+    /// Restarts one member from the binary under test.
+    pub fn upgrade_member(&self, name: &str) {
+        install(Path::new(binary()), &self.program);
+        self.restart(name);
+    }
+
     fn directory_format(&self, node: &str) -> u64 {
         let identity = std::fs::read(self.data.join(node).join("identity.json")).unwrap();
         serde_json::from_slice::<Json>(&identity).unwrap()["format"].as_u64().expect("a format")

@@ -94,13 +94,13 @@ pub fn is_locking(txn: &Txn<'_>, install: &Install) -> io::Result<bool> {
         && txn.load_metadata(install.staged.id.slot, &install.key)?.head.is_locked())
 }
 
-/// Whether a committed write locks its key, and no deletion of the key has overtaken it.
+/// Whether a committed write locks its key, and that key has not been deleted or expired since.
 pub fn is_pending(txn: &Txn<'_>, write: WriteId) -> io::Result<bool> {
     for install in installs(&txn.view) {
         let install = install?;
         if install.staged.id == write {
-            let head = txn.load_metadata(write.slot, &install.key)?.head;
-            return Ok(head.is_locked() && !head.floor.hides(install.stamp));
+            let Key { head, ty, .. } = txn.load(&install.key)?;
+            return Ok(head.is_locked() && ty.is_some() && !head.floor.hides(install.stamp));
         }
     }
     Ok(false)

@@ -66,11 +66,12 @@ impl Leader {
         job: JobId,
         (request, claim): (&Claimed, &Claim),
     ) -> io::Result<()> {
+        let may_write = claim.may_write() && !self.resends.is_committed(claim.id);
         let mut admission = Admission::Evaluate;
-        if claim.may_write() && self.gate.is_closed() {
+        if may_write && self.gate.is_closed() {
             admission = self.admit_closed((job, 0), request.commands());
         }
-        if claim.may_write() && admission == Admission::Evaluate {
+        if may_write && admission == Admission::Evaluate {
             admission = self.admit_to_disk((job, 0), request.commands());
         }
         let progress = match (admission, claim.client) {
@@ -243,8 +244,8 @@ impl Leader {
         Ok(Some(progress))
     }
 
-    /// The committed write of a copy's request that no client can have seen: the readers of its keys
-    /// get the old values, or it locks its only key.
+    /// The committed write of a copy's request that no client can have seen, and that is still its
+    /// result: the readers of its keys get the old values, or it is a removal that locks its key.
     fn hidden_write(
         &mut self,
         rows: &dyn Rows,
@@ -253,12 +254,12 @@ impl Leader {
         at: usize,
     ) -> io::Result<Option<WriteId>> {
         let Some(command) = plain(request) else { return Ok(None) };
-        let has_one_key = command.keys().all(|key| Some(key) == command.first_key());
+        let is_removal = command.keys().count() == 1;
         for write in self.resends.writes(at) {
             let context = self.next_context(rows, clock, false)?;
             let view = View::new(rows, &mut self.run.overlay);
             let txn = Txn::new(view, context).with_policy(&self.policy);
-            if (has_one_key || self.large.old.has_pin(write))
+            if (is_removal || self.large.old.is_current(write, context.now_ms))
                 && large_writes::is_pending(&txn, write)?
             {
                 return Ok(Some(write));

@@ -317,7 +317,9 @@ impl Leader {
             if next + 1 < pieces {
                 continue;
             }
-            let own = self.resends.holds_last_piece(id, |copy| self.lock_polls.wake_copy(copy));
+            let own = self
+                .resends
+                .holds_last_piece(id, clock.now, |copy| self.lock_polls.wake_copy(copy));
             let end = own.or_else(|| self.large.old.holds_last_piece(id, clock.now));
             if let Some(end) = end.filter(|end| clock.now < *end) {
                 skipped.push(id);

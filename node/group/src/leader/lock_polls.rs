@@ -4,8 +4,8 @@
 //! [`Obstacle`], and checks each obstacle once after a step of a large command, however many
 //! requests wait for it. All polls time out together within [`WAIT_MAX`], and are sent again.
 //!
-//! No wake-up is lost: a poll's obstacle is checked when it arrives. A poll that finds the queue
-//! full, or no obstacle, is answered at once, and its node retries after a pause.
+//! No wake-up is lost: a poll's obstacle is checked when it arrives. A poll that finds no
+//! obstacle, or the queue full, is answered at once, and its node retries after a pause.
 
 use super::blocking::{WAIT_MAX, WAITERS_MAX, WaitResult};
 use super::{Leader, LeaderClock};
@@ -107,6 +107,10 @@ impl Leader {
         answer: oneshot::Sender<WaitResult>,
     ) -> io::Result<()> {
         let (copy, obstacle) = match waiter {
+            Waiter::Copy(id) if self.resends.lacks_room(*id) => {
+                Poll { copy: None, answer }.end(WaitResult::Full);
+                return Ok(());
+            }
             Waiter::Copy(id) => (Some(*id), self.resends.note_poll(*id, clock.now)),
             Waiter::Commands(commands) => {
                 let mut found = commands.iter().map(|it| self.key_obstacle(rows, clock, it));

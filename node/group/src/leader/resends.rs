@@ -11,7 +11,8 @@
 //!    keeps its last piece, and so its old values. A small write that [`overwrites`] does
 //!    not wait: it would undo later writes, and a second run changes nothing.
 //! 3. A small write whose client closed at once has not lost it, because many producers may each
-//!    send the same `INCR` and disconnect.
+//!    send the same `INCR` and disconnect. A large one keeps the window of the copy that it replaces,
+//!    so that a stream of such clients cannot put it off for ever.
 //!
 //! For example, a client sends `LTRIM q 9000 -1`, times out, and sends it again. The second copy gets
 //! the reply of the first if `q` is still locked, and trims again if not.
@@ -23,16 +24,18 @@
 //! These can still run twice:
 //! * a request whose client gives up just as it takes effect;
 //! * the commands of a resent pipeline that did not wait;
-//! * after a change of leader, a committed command of several keys, or one whose node has failed.
+//! * a committed copy or store without old values, as after a change of leader;
+//! * a committed removal whose node and leader have both failed.
 
 use super::lock_polls::Obstacle;
 use crate::messages::claim::{Claim, Claimed, Client, SILENCE_MAX};
 use crate::messages::script::is_script;
-use crate::messages::transaction::{Transaction, WatchStart};
+use crate::messages::transaction::Transaction;
 use bytes::Bytes;
 use flotilla_model::staged::WriteId;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
+use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
@@ -45,7 +48,7 @@ pub(super) const KEPT_FOR: Duration = SILENCE_MAX.saturating_add(RESEND_WINDOW);
 pub(super) const COPIES_MAX: usize = 4096;
 
 /// A 128-bit hash of a request, which stands for its text.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Fingerprint([u64; 2]);
 
 impl Fingerprint {
@@ -74,10 +77,8 @@ impl Fingerprint {
         Fingerprint::new(|hasher| {
             // No command has zero arguments.
             [0, watches.len(), conditions.len(), then.len()].hash(hasher);
-            for watch in watches {
-                let WatchStart { term, run, change, end_ms } = watch.since;
-                (&watch.key, term, run, change, end_ms).hash(hasher);
-            }
+            // A resend watches its keys again, and only its own watches decide whether it runs.
+            watches.iter().for_each(|watch| watch.key.hash(hasher));
             conditions.iter().for_each(|it| (&it.key, it.comparison as u8, &it.value).hash(hasher));
             then.iter().chain(otherwise).for_each(|command| hash_command(command, hasher));
         })
@@ -131,7 +132,7 @@ enum Confirmation {
 
 /// One copy of a request, as its claims describe it.
 pub(super) struct SentCopy {
-    pub(super) id: u64,
+    id: u64,
     connection: u64,
     user: Bytes,
     request: Fingerprint,
@@ -141,6 +142,8 @@ pub(super) struct SentCopy {
     /// When its last claim or poll arrived.
     heard: Instant,
     client: Client,
+    /// The earliest end of a window among the copies that have yielded to it.
+    replaced_window_end: Option<Instant>,
     confirmation: Confirmation,
     pub(super) stage: Stage,
     /// What its last claim has met. `None` if there is news since then.
@@ -177,7 +180,8 @@ impl SentCopy {
 
     /// Until when it must take no effect (rule 2).
     pub(super) fn window_end(&self) -> Option<Instant> {
-        self.closed().filter(|_| self.is_large || self.adds_up).map(|at| at + RESEND_WINDOW)
+        let own = self.closed().filter(|_| self.is_large || self.adds_up)? + RESEND_WINDOW;
+        Some(self.replaced_window_end.filter(|_| !self.client.has_timed_out()).unwrap_or(own))
     }
 
     /// Rule 1. `hidden` is the committed write that no client can have seen, if there is one.
@@ -206,7 +210,10 @@ pub(crate) struct Resends {
     /// Set once all nodes send claims. No other attempt commits a large command then, so none gets
     /// its reply before the keys are unlocked.
     pub(crate) are_claims_required: bool,
+    /// In the order of their ids.
     pub(super) copies: Vec<SentCopy>,
+    /// At least the requests of all copies, so that other commands need no search.
+    requests: HashSet<Fingerprint>,
 }
 
 impl Resends {
@@ -218,12 +225,26 @@ impl Resends {
     /// Whether a request may be the resend of a copy, and so must be claimed.
     #[inline]
     pub(super) fn may_be_resend(&self, request: impl FnOnce() -> Fingerprint) -> bool {
-        let mut pending =
-            self.copies.iter().filter(|it| it.is_pending() && !it.user.is_empty()).peekable();
-        pending.peek().is_some() && {
+        !self.requests.is_empty() && {
             let request = request();
-            pending.any(|copy| copy.request == request)
+            let is_copy = |it: &SentCopy| it.request == request && !it.user.is_empty();
+            self.requests.contains(&request)
+                && self.copies.iter().any(|copy| is_copy(copy) && copy.is_pending())
         }
+    }
+
+    fn position(&self, id: u64) -> Result<usize, usize> {
+        self.copies.binary_search_by_key(&id, |copy| copy.id)
+    }
+
+    /// Whether a copy has committed a command, or has taken the place of one that did.
+    pub(super) fn is_committed(&self, id: u64) -> bool {
+        self.position(id).is_ok_and(|at| matches!(self.copies[at].stage, Stage::Committed(..)))
+    }
+
+    /// Whether a copy is unknown, and would not fit.
+    pub(super) fn lacks_room(&self, id: u64) -> bool {
+        self.copies.len() >= COPIES_MAX && self.position(id).is_err()
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
@@ -231,6 +252,7 @@ impl Resends {
             Stage::Ended(then) => now < then + RESEND_WINDOW,
             _ => now < copy.heard + KEPT_FOR,
         });
+        self.requests = self.copies.iter().map(|copy| copy.request).collect();
     }
 
     /// Forgets a copy that is not claimed again, unless others may still yield to it.
@@ -246,7 +268,7 @@ impl Resends {
         now: Instant,
     ) -> Option<usize> {
         let sent = now.checked_sub(claim.age).unwrap_or(now);
-        if let Some(at) = self.copies.iter().position(|copy| copy.id == claim.id) {
+        if let Ok(at) = self.position(claim.id) {
             let copy = &mut self.copies[at];
             // The claim that was delayed least gives the best estimate.
             (copy.sent, copy.heard, copy.client) = (copy.sent.min(sent), now, claim.client);
@@ -264,16 +286,20 @@ impl Resends {
             return None;
         }
         metrics::counter!("flotilla_large_write_waits_total").increment(1);
-        self.copies.push(SentCopy {
+        let (Ok(at) | Err(at)) = self.position(claim.id);
+        let fingerprint = Fingerprint::of(request);
+        self.requests.insert(fingerprint);
+        let copy = SentCopy {
             id: claim.id,
             connection: claim.connection,
             // The name would pin the buffer that it arrived in.
             user: Bytes::copy_from_slice(&claim.user),
-            request: Fingerprint::of(request),
+            request: fingerprint,
             adds_up: adds_up(request),
             sent,
             heard: now,
             client: claim.client,
+            replaced_window_end: None,
             confirmation: Confirmation::NotAsked,
             stage: match &claim.reply {
                 _ if claim.client == Client::Resent => Stage::Replaced,
@@ -284,18 +310,16 @@ impl Resends {
             is_large,
             has_replaced: false,
             is_inherited: claim.reply.is_some(),
-        });
-        Some(self.copies.len() - 1)
+        };
+        self.copies.insert(at, copy);
+        Some(at)
     }
 
     /// Records a poll, and returns what its copy waits for. `None` if it is to be claimed.
     pub(super) fn note_poll(&mut self, id: u64, now: Instant) -> Option<Obstacle> {
-        let at = self.copies.iter().position(|copy| copy.id == id)?;
+        let at = self.position(id).ok()?;
         self.copies[at].heard = now;
-        let copy = &self.copies[at];
-        let may_replace = copy.stage == Stage::Waiting
-            && self.identical(at).any(|other| other.write().is_some() && !other.is_driven(now));
-        copy.obstacle.clone().filter(|_| !may_replace)
+        self.copies[at].obstacle.clone()
     }
 
     /// The other copies of a copy's request.
@@ -335,6 +359,8 @@ impl Resends {
             }
             resend.is_large |= first.is_large;
             resend.has_replaced = true;
+            resend.replaced_window_end =
+                resend.replaced_window_end.into_iter().chain(first.window_end()).min();
             theirs.obstacle = None;
             changed.push(theirs.id);
         }
@@ -342,20 +368,34 @@ impl Resends {
     }
 
     /// Until when the last piece of a write must wait (rule 2). A client's close is known only to its
-    /// node, so the first call has `ask` wake the copy, and its next claim decides.
+    /// node, so the copy is woken, and its next claim decides. If none comes, its resends are woken.
     pub(super) fn holds_last_piece(
         &mut self,
         write: WriteId,
-        ask: impl FnOnce(u64),
+        now: Instant,
+        mut wake: impl FnMut(u64),
     ) -> Option<Instant> {
         let copy = self.copies.iter_mut().find(|copy| copy.write() == Some(write))?;
-        if let Some(end) = copy.window_end() {
-            return Some(end);
+        if copy.closed().is_some() || copy.user.is_empty() {
+            return copy.window_end();
         }
-        if copy.confirmation == Confirmation::NotAsked && !copy.user.is_empty() {
-            (copy.confirmation, copy.obstacle) = (Confirmation::Asked, None);
-            ask(copy.id);
+        match copy.confirmation {
+            Confirmation::Given => return None,
+            Confirmation::Asked => {}
+            Confirmation::NotAsked => {
+                (copy.confirmation, copy.obstacle) = (Confirmation::Asked, None);
+                wake(copy.id);
+            }
         }
-        (copy.confirmation == Confirmation::Asked).then(|| copy.heard + KEPT_FOR)
+        let (request, heard) = (copy.request, copy.heard);
+        if copy.is_driven(now) {
+            return Some(heard + SILENCE_MAX);
+        }
+        let is_resend = |it: &&mut SentCopy| it.request == request && it.stage == Stage::Waiting;
+        for resend in self.copies.iter_mut().filter(is_resend) {
+            resend.obstacle = None;
+            wake(resend.id);
+        }
+        Some(heard + KEPT_FOR)
     }
 }

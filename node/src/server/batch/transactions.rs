@@ -201,9 +201,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             BatchLimits::of_request(deadline, writes.then(|| self.session.presence.clone()));
         let is_provisional =
             writes && self.has_more && !needs_final && self.session.pushes.is_none();
-        let transact = backend.transact_within(view, transaction, limits, is_provisional);
-        let applied =
-            self.watching(within_deadline(deadline, transact, writes), !self.has_more).await;
+        let mut transact = backend.transact_within(view, transaction, limits, is_provisional);
+        let presence = deadline.map(|_| self.session.presence.clone());
+        let limited = async {
+            match within_deadline(deadline, &mut transact, writes).await {
+                Err(_) if presence.is_some_and(|it| it.has_closed()) => Ok(transact.await),
+                result => result,
+            }
+        };
+        let applied = self.watching(limited, !self.has_more).await;
         let (reply, release) = applied.unwrap_or_else(|late| (late, None));
         if let Some(release) = release {
             self.provisional.push(self.answers.len(), release, deadline);

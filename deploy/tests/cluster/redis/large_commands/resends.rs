@@ -5,7 +5,8 @@
 //! timeout, and the scenario is repeated with a larger key.
 
 use super::{address, call, fill};
-use crate::harness::{Connection, Demo, Node, Server, TIMEOUT, light};
+use crate::harness::{Connection, Demo, Node, Server, TIMEOUT, busy, light};
+use crate::install::upgrade::{Installation, released_binary};
 use std::time::Duration;
 
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(200);
@@ -73,4 +74,26 @@ fn a_trim_that_is_resent_through_other_nodes_runs_once() {
     let nodes = [1, 0, 2].map(|offset| address(&demo, (leader + offset) % 3));
     trims_once(&nodes.each_ref().map(String::as_str));
     demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_trim_that_is_resent_between_nodes_of_two_releases_runs_once() {
+    let released = released_binary("0.5.0");
+    let _machine = busy();
+    let site = Installation::start(&released, &["--datacenters", "east", "--partitions", "1"]);
+    let demo = &site.demo;
+    demo.wait_for_preferred_leaders();
+    let leader = demo.leader_of("east", "q");
+    let nodes = [1, 0, 2].map(|offset| (leader + offset) % 3);
+    let addresses = nodes.map(|node| address(demo, node));
+    // First a follower is upgraded, and then the leader too.
+    for upgraded in &nodes[..2] {
+        site.upgrade_member(&format!("east-n{}", upgraded + 1));
+        demo.wait_for_preferred_leaders();
+        for order in [[0, 1, 2], [2, 1, 0]] {
+            trims_once(&order.map(|at| addresses[at].as_str()));
+        }
+    }
+    site.demo.stop();
 }

@@ -1,16 +1,17 @@
 //! Requests that wait behind a large command, and the clients that give them up.
 //!
-//! A large command that has lost its client holds its keys for 3 s, and for 3 s more with each copy
-//! that follows. The scenarios use that to keep it in place for as long as they need.
+//! A large command that has lost its client holds its keys for 3 s. A scenario that outlasts this
+//! time has proved nothing, and is repeated.
 
 use super::{call, fill};
 use crate::harness::{
-    Connection, Demo, Load, Node, Redis, Rounds, TIMEOUT, alone, ensure, eventually, light, metric,
+    Connection, Demo, Node, Redis, TIMEOUT, alone, ensure, eventually, light, metric,
 };
 use serde_json::{Value as Json, json};
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 5_000;
+const ATTEMPTS: usize = 4;
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(150);
 const RESEND_WINDOW: Duration = Duration::from_secs(3);
 const STORE: &str = "ZUNIONSTORE {k}board 1 {k}board";
@@ -30,6 +31,11 @@ impl Leader {
         Leader { address: node.address.clone(), process }.filled()
     }
 
+    fn in_demo(demo: &Demo, node: usize) -> Leader {
+        let process = demo.cluster("east")["nodes"][node].clone();
+        Leader { address: super::address(demo, node), process }.filled()
+    }
+
     fn filled(self) -> Leader {
         fill(&self.address, ("ZADD {k}board", "# m#"), MEMBERS, 1000);
         self
@@ -39,49 +45,64 @@ impl Leader {
         metric(&self.process, &format!("flotilla_large_write_{name}")).iter().sum()
     }
 
-    /// Sends a request through an address, and returns once it waits at the leader.
-    fn queue(&self, address: &str, lines: &str) -> Connection {
+    /// Sends a large command, and returns once the leader has it.
+    fn begin(&self, large: &str) -> Connection {
         let before = self.count("waits_total");
-        let mut client = Connection::with_timeout(address, TIMEOUT * 4);
-        client.send_line(lines);
-        self.await_waits(before + 1.0);
+        let mut client = Connection::with_timeout(&self.address, TIMEOUT * 4);
+        client.send_line(large);
+        eventually("the command has begun", || ensure(self.count("waits_total") > before, before));
         client
     }
 
-    fn await_waits(&self, count: f64) {
-        eventually("the request waits", || {
-            let now = self.count("waits_total");
-            ensure(now >= count, now)
-        });
-    }
-
-    /// Runs `steps` while a large command holds its keys. Returns when that has ended.
-    fn holding<T>(&self, large: &str, steps: impl FnOnce() -> T) -> T {
-        let before = self.count("waits_total");
-        abandon(&self.address, large);
-        self.await_waits(before + 1.0);
-        let mut result = None;
-        let keep = |(), rounds: Rounds| {
-            for _ in rounds {
-                std::thread::sleep(RESEND_WINDOW / 6);
-                abandon(&self.address, large);
-            }
-        };
-        Load::during([()], keep, || result = Some(steps()));
-        assert!(!call(&self.address, large).starts_with("UNKNOWN"));
-        result.unwrap()
-    }
-
-    /// Sends a request that waits, and closes after a timeout.
-    fn time_out(&self, address: &str, lines: &str) {
-        let _client = self.queue(address, lines);
-        std::thread::sleep(CLIENT_TIMEOUT);
+    /// Abandons a large command, which then holds its keys.
+    fn hold(&self, large: &str) -> Option<Hold<'_>> {
+        let hold = Hold { leader: self, until: Instant::now() + RESEND_WINDOW };
+        hold.await_waits(1, || drop(sent(&self.address, large)))?;
+        Some(hold)
     }
 }
 
-/// Sends a command and closes at once.
-fn abandon(address: &str, line: &str) {
-    Connection::new(address).send_line(line);
+/// Its methods return `None` once the keys may be free.
+struct Hold<'a> {
+    leader: &'a Leader,
+    until: Instant,
+}
+
+impl Hold<'_> {
+    fn lasts(&self) -> Option<()> {
+        (Instant::now() < self.until).then_some(())
+    }
+
+    /// Calls `send`, and returns once so many more requests wait at the leader.
+    fn await_waits<T>(&self, count: usize, send: impl FnOnce() -> T) -> Option<T> {
+        let wanted = self.leader.count("waits_total") + count as f64;
+        let sent = send();
+        while self.leader.count("waits_total") < wanted {
+            self.lasts()?;
+        }
+        self.lasts().map(|()| sent)
+    }
+
+    /// Sends each request on a connection of its own, whose client then waits for its timeout.
+    fn queue(&self, address: &str, requests: &[String]) -> Option<Vec<Connection>> {
+        let clients = self.await_waits(requests.len(), || {
+            Vec::from_iter(requests.iter().map(|lines| sent(address, lines)))
+        })?;
+        std::thread::sleep(CLIENT_TIMEOUT);
+        self.lasts().map(|()| clients)
+    }
+}
+
+/// Runs a scenario, which returns `None` if it was too slow.
+fn in_time(scenario: impl Fn() -> Option<()>) {
+    let _machine = light();
+    assert!((0..ATTEMPTS).any(|_| scenario().is_some()), "each attempt has outlasted the window");
+}
+
+fn sent(address: &str, lines: &str) -> Connection {
+    let mut client = Connection::new(address);
+    client.send_line(lines);
+    client
 }
 
 /// The reply to the last of some lines.
@@ -97,21 +118,23 @@ fn increments(member: &str) -> [String; 3] {
 
 #[test]
 fn a_write_that_is_identical_to_an_abandoned_one_counts() {
-    let _machine = light();
-    let node = Node::ready();
-    let leader = Leader::of(&node);
-    let address = &leader.address;
-    fill(address, ("ZADD {k}board", "0 ann"), 1, 1);
-    let score = || call(address, SCORE).parse::<usize>().unwrap();
-    for is_read in [false, true] {
-        let start = score();
-        leader.holding(STORE, || leader.time_out(address, ADD));
-        if is_read {
-            eventually("the abandoned write runs", || ensure(score() > start, start));
-        }
-        let before = score();
-        let reply = call(address, ADD).parse::<usize>().unwrap();
-        assert!(reply > before && score() >= reply, "{before}, then {reply}");
+    for awaits_abandoned in [false, true] {
+        in_time(|| {
+            let node = Node::ready();
+            let leader = Leader::of(&node);
+            let address = &leader.address;
+            fill(address, ("ZADD {k}board", "0 ann"), 1, 1);
+            let score = || call(address, SCORE).parse::<usize>().unwrap();
+            leader.hold(STORE)?.queue(address, &[ADD.to_owned()])?;
+            call(address, STORE);
+            if awaits_abandoned {
+                eventually("the abandoned write runs", || ensure(score() > 0, "0"));
+            }
+            let before = score();
+            let reply = call(address, ADD).parse::<usize>().unwrap();
+            assert!(reply > before && score() >= reply, "{before}, then {reply}");
+            Some(())
+        });
     }
 }
 
@@ -130,78 +153,140 @@ fn a_large_command_runs_again_once_its_abandoned_copy_could_be_seen() {
         ("LREM list 0 x", "RPUSH list x", 1, "LLEN list", "1"),
         ("ZREMRANGEBYRANK {k}board 0 -2", "ZADD {k}board -1 low", 1, "ZCARD {k}board", "1"),
     ] {
-        drop(leader.queue(address, large));
+        drop(leader.begin(large));
         call(address, write);
         assert_eq!([call(address, large), call(address, read)], [&reply.to_string(), value]);
     }
 }
 
 #[test]
-fn resent_commands_transactions_and_scripts_count_once_through_any_nodes() {
+fn a_store_that_follows_an_unknown_outcome_and_a_write_to_its_source_runs() {
+    const UNION: &str = "ZUNIONSTORE {k}board 2 {k}board {k}batch AGGREGATE MAX";
     let _machine = light();
-    let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
-    demo.wait_for_preferred_leaders();
-    let at = demo.leader_of("east", "{k}board");
-    let nodes = [0, 1, 2].map(|offset| super::address(&demo, (at + offset) % 3));
-    let process = demo.cluster("east")["nodes"][at].clone();
-    let leader = Leader { address: nodes[0].clone(), process }.filled();
-    // The large command ends while `ann`'s client waits, and while `bob`'s backs off.
-    let clients = leader.holding(STORE, || {
-        for (address, member) in nodes.iter().flat_map(|it| [(it, "ann"), (it, "bob")]) {
-            increments(member).iter().for_each(|lines| leader.time_out(address, lines));
-        }
-        let queue = |member| increments(member).map(|lines| leader.queue(&nodes[1], &lines));
-        let clients = [queue("ann"), queue("bob")];
-        std::thread::sleep(CLIENT_TIMEOUT);
-        clients.into_iter().next().unwrap()
+    let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
+    let leader = Leader::in_demo(&demo, 0);
+    demo.restart_with("east-n1", |config| {
+        drop(config.insert("reply_deadline_ms".into(), 100.into()))
     });
-    for lines in increments("bob") {
-        assert_eq!(
-            last_reply(Connection::new(&nodes[2]).send_line(&lines), &lines),
-            "1",
-            "{lines}"
-        );
+    let mut client = demo.redis("east", 0);
+    for member in ["ann", "bob"] {
+        client.becomes(&["ZADD", "{k}batch", "1", member], "0");
+        let before = leader.count("waits_total");
+        eventually("the store has begun", || {
+            let reply = call(&leader.address, UNION);
+            ensure(!reply.starts_with("TRYAGAIN") && leader.count("waits_total") > before, reply)
+        });
+        client.becomes(&["ZSCORE", "{k}board", member], "1");
     }
-    for (mut client, lines) in clients.into_iter().zip(increments("ann")) {
-        assert_eq!(last_reply(&mut client, &lines), "1", "{lines}");
-    }
-    std::thread::sleep(RESEND_WINDOW);
-    let scores = call(&nodes[0], "ZMSCORE {k}board ann1 ann2 ann3 bob1 bob2 bob3");
-    assert_eq!(scores, "1 1 1 1 1 1");
     demo.stop();
 }
 
 #[test]
-fn small_writes_of_clients_that_close_at_once_all_run_but_identical_large_ones_run_once() {
-    let _machine = light();
-    let node = Node::ready();
-    let leader = Leader::of(&node);
-    let address = &leader.address;
-    fill(address, ("ZADD {k}board", "# n#"), 2 * MEMBERS, 1000);
-    leader.holding(&format!("ZREMRANGEBYRANK {{k}}board 0 {}", MEMBERS - 1), || {
-        let before = leader.count("waits_total");
-        (0..20).for_each(|_| abandon(address, ADD));
-        leader.await_waits(before + 20.0);
+fn the_reply_deadline_drops_no_write_of_a_client_that_has_gone() {
+    in_time(|| {
+        let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
+        let leader = Leader::in_demo(&demo, 0);
+        demo.restart_with("east-n1", |config| {
+            config.insert(
+                "reply_deadline_ms".into(),
+                (RESEND_WINDOW.as_millis() as i64 - 500).into(),
+            );
+        });
+        let mut client = demo.redis("east", 0);
+        client.becomes(&["DEL", "{k}other"], "0");
+        let hold = leader.hold(&format!("{STORE}\r\nZADD {{k}}board 1 after"))?;
+        let requests = increments("ann");
+        hold.await_waits(3, || requests.iter().for_each(|it| drop(sent(&leader.address, it))))?;
+        hold.queue(&leader.address, &increments("bob"))?;
+        // No deadline has come before the last close.
+        (Instant::now() + RESEND_WINDOW / 2 < hold.until).then_some(())?;
+        let members = ["after", "ann1", "ann2", "ann3", "bob1", "bob2", "bob3"];
+        client.becomes(&[&["ZMSCORE", "{k}board"], &members[..]].concat(), "1 1 1 1 1 1 1");
+        demo.stop();
+        Some(())
     });
-    Redis::new(address).becomes(&["ZSCORE", "{k}board", "ann"], "20");
-    assert_eq!(call(address, "ZCARD {k}board"), (2 * MEMBERS + 1).to_string());
 }
 
 #[test]
-fn a_blocked_pop_and_a_read_of_several_keys_are_woken() {
-    let _machine = light();
-    let node = Node::ready();
-    let leader = Leader::of(&node);
-    let address = &leader.address;
-    let mut clients = leader.holding(STORE, || {
-        assert_eq!(call(address, "BZPOPMAX {k}board 0.2"), "nil");
-        ["BZPOPMIN {k}board 0", "EXISTS {k}board {k}other"].map(|line| {
-            let mut client = Connection::new(address);
-            client.send_line(line);
-            client
-        })
+fn resent_commands_transactions_and_scripts_count_once_through_any_nodes() {
+    in_time(|| {
+        let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
+        demo.wait_for_preferred_leaders();
+        let at = demo.leader_of("east", "{k}board");
+        let leader = Leader::in_demo(&demo, at);
+        let nodes = [0, 1, 2].map(|offset| super::address(&demo, (at + offset) % 3));
+        let requests = [increments("ann"), increments("bob")].concat();
+        let hold = leader.hold(STORE)?;
+        hold.queue(&nodes[0], &requests)?;
+        hold.queue(&nodes[1], &requests)?;
+        let mut clients = hold.queue(&nodes[2], &requests)?;
+        // The large command ends while `ann`'s clients wait, and while `bob`'s back off.
+        let closed = Instant::now();
+        clients.truncate(3);
+        call(&nodes[0], STORE);
+        clients.extend(requests[3..].iter().map(|lines| sent(&nodes[1], lines)));
+        let replies = clients.iter_mut().zip(&requests).map(|(it, lines)| last_reply(it, lines));
+        let replies = Vec::from_iter(replies).join(" ");
+        let counted = if closed.elapsed() < RESEND_WINDOW { "1 1 1 1 1 1" } else { "1 1 1" };
+        assert!(replies.starts_with(counted), "{replies}");
+        // No abandoned copy is left to run after its window.
+        std::thread::sleep(RESEND_WINDOW);
+        let scores = call(&nodes[0], "ZMSCORE {k}board ann1 ann2 ann3 bob1 bob2 bob3");
+        assert!(scores.starts_with(counted), "{scores}");
+        demo.stop();
+        Some(())
     });
-    assert_eq!(clients.each_mut().map(Connection::frame), ["{k}board m0 0", "1"]);
+}
+
+#[test]
+fn waiting_requests_follow_a_killed_leader_without_an_unknown_outcome() {
+    in_time(|| {
+        let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
+        demo.wait_for_preferred_leaders();
+        let at = demo.leader_of("east", "{k}board");
+        let (leader, follower) = (Leader::in_demo(&demo, at), super::address(&demo, (at + 1) % 3));
+        let requests = Vec::from_iter(["a", "b", "c"].into_iter().flat_map(increments));
+        let hold = leader.hold(STORE)?;
+        let mut clients = hold.queue(&follower, &requests)?;
+        demo.ctl(&["kill", &format!("east-n{}", at + 1)]);
+        hold.lasts()?;
+        for (client, lines) in clients.iter_mut().zip(&requests) {
+            assert_eq!(last_reply(client, lines), "1", "{lines}");
+        }
+        demo.stop();
+        Some(())
+    });
+}
+
+#[test]
+fn small_writes_of_clients_that_close_at_once_all_run_but_identical_large_ones_run_once() {
+    in_time(|| {
+        let node = Node::ready();
+        let leader = Leader::of(&node);
+        let address = &leader.address;
+        fill(address, ("ZADD {k}board", "# n#"), 2 * MEMBERS, 1000);
+        let trim = format!("ZREMRANGEBYRANK {{k}}board 0 {}", MEMBERS - 1);
+        let lines = [vec![trim.as_str()], vec![ADD; 20]].concat();
+        let abandon = || lines.iter().for_each(|line| drop(sent(address, line)));
+        leader.hold(&trim)?.await_waits(lines.len(), abandon)?;
+        Redis::new(address).becomes(&["ZSCORE", "{k}board", "ann"], "20");
+        assert_eq!(call(address, "ZCARD {k}board"), (2 * MEMBERS + 1).to_string());
+        Some(())
+    });
+}
+
+#[test]
+fn a_blocked_pop_waits_within_its_timeout_and_is_woken() {
+    in_time(|| {
+        let node = Node::ready();
+        let leader = Leader::of(&node);
+        let hold = leader.hold(STORE)?;
+        let timed_out = call(&leader.address, "BZPOPMAX {k}board 0.2");
+        hold.lasts()?;
+        assert_eq!(timed_out, "nil");
+        assert_eq!(call(&leader.address, "BZPOPMIN {k}board 0"), "{k}board m0 0");
+        Some(())
+    });
 }
 
 #[test]
@@ -211,37 +296,38 @@ fn both_regions_show_old_values_also_to_transactions_and_scripts_until_no_resend
         "MULTI\r\nZRANK {k}live old\r\nZCARD {k}live\r\nEXEC",
         "EVAL_RO \"return redis.call('zcard', KEYS[1])\" 1 {k}live",
     ];
-    let _machine = light();
-    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "2ms"]);
-    let [east, west] = ["east", "west"].map(|name| demo.address(name, 0, "resp"));
-    let process = demo.cluster("east")["nodes"][0].clone();
-    let leader = Leader { address: east.clone(), process }.filled();
-    fill(&east, ("ZADD {k}board", "# n#"), 3 * MEMBERS, 1000);
-    assert_eq!(call(&east, "ZADD {k}live 0 old"), "1");
-    Redis::new(&west).becomes(&["ZCARD", "{k}live"], "1");
-    let mut renaming = leader.queue(&east, "RENAME {k}board {k}live");
-    eventually("it is committed", || {
-        ensure(leader.count("pieces_total{phase=\"installed\"}") > 0.0, "nothing is installed")
-    });
-    let closed = Instant::now();
-    renaming.half_close();
-    let mut clients = [&east, &west].map(|address| Connection::new(address));
-    let mut old_reads = 0;
-    while closed.elapsed() < RESEND_WINDOW {
-        for (client, lines) in (0..2).flat_map(|client| READS.map(|lines| (client, lines))) {
-            let reply = last_reply(clients[client].send_line(lines), lines);
-            let is_old = ["1", "0 1"].contains(&reply.as_str());
-            assert!(
-                is_old || closed.elapsed() >= RESEND_WINDOW,
-                "{lines} in region {client}: {reply}"
-            );
-            old_reads += usize::from(is_old);
+    in_time(|| {
+        let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "2ms"]);
+        let [east, west] = ["east", "west"].map(|name| demo.address(name, 0, "resp"));
+        let leader = Leader::in_demo(&demo, 0);
+        fill(&east, ("ZADD {k}board", "# n#"), 3 * MEMBERS, 1000);
+        assert_eq!(call(&east, "ZADD {k}live 0 old"), "1");
+        Redis::new(&west).becomes(&["ZCARD", "{k}live"], "1");
+        let installed = || leader.count("pieces_total{phase=\"installed\"}");
+        let mut renaming = leader.begin("RENAME {k}board {k}live");
+        eventually("it is committed", || ensure(installed() > 0.0, "nothing is installed"));
+        let closed = Instant::now();
+        renaming.half_close();
+        // Its node must have had the time of two pieces to notice the close.
+        (installed() + 2.0 < leader.count("pieces_total{phase=\"staged\"}")).then_some(())?;
+        let mut old_reads = 0;
+        for (address, lines) in
+            [&east, &west].map(|it| READS.map(|lines| (it, lines))).concat().into_iter().cycle()
+        {
+            let reply = last_reply(&mut sent(address, lines), lines);
+            if closed.elapsed() >= RESEND_WINDOW {
+                break;
+            }
+            assert!(["1", "0 1"].contains(&reply.as_str()), "{lines} at {address}: {reply}");
+            old_reads += 1;
         }
-    }
-    assert!(old_reads >= 2 * READS.len(), "a read has waited");
-    assert_eq!(renaming.frame(), "OK");
-    Redis::new(&west).becomes(&["ZCARD", "{k}live"], &(4 * MEMBERS).to_string());
-    demo.stop();
+        (old_reads >= 2 * READS.len()).then_some(())?;
+        assert_eq!(call(&east, "EXISTS {k}board {k}other"), "0", "such a read waits");
+        assert_eq!(renaming.frame(), "OK");
+        Redis::new(&west).becomes(&["ZCARD", "{k}live"], &(4 * MEMBERS).to_string());
+        demo.stop();
+        Some(())
+    });
 }
 
 /// The CPU time of all threads of a process.
@@ -265,8 +351,7 @@ fn five_hundred_waiting_scripts_at_most_double_the_cpu_time_of_a_large_command()
     let mut clients = Vec::from_iter((0..SCRIPTS).map(|_| Connection::new(&leader.address)));
     let mut measure = |has_store: bool, scripts: usize| {
         let (before, waits) = (cpu_time(node.process.pid()), leader.count("waits_total"));
-        let store =
-            has_store.then(|| leader.queue(&leader.address, "ZUNIONSTORE {k}week 1 {k}board"));
+        let store = has_store.then(|| leader.begin("ZUNIONSTORE {k}week 1 {k}board"));
         let script = format!("{SCRIPT} ann");
         for client in &mut clients[..scripts] {
             client.send_line(&script);
@@ -289,6 +374,6 @@ fn five_hundred_waiting_scripts_at_most_double_the_cpu_time_of_a_large_command()
         scripts += measure(false, SCRIPTS) / ROUNDS;
         both += measure(true, SCRIPTS) / ROUNDS;
     }
-    println!("the store alone: {store:.0?}, the scripts alone: {scripts:.0?}, both: {both:.0?}");
+    println!("the store alone: {store:.2?}, the scripts alone: {scripts:.2?}, both: {both:.2?}");
     assert!(both <= 2 * store + scripts);
 }

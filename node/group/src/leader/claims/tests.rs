@@ -1,6 +1,7 @@
 use super::*;
 use crate::leader::Work;
 use crate::leader::blocking::WaitResult;
+use crate::leader::home::LeaseState;
 use crate::leader::old_values::tests::offer_snapshot;
 use crate::leader::resends::{COPIES_MAX, KEPT_FOR, RESEND_WINDOW};
 use crate::messages::claim::SILENCE_MAX;
@@ -202,6 +203,19 @@ fn a_command_that_has_lost_its_client_takes_no_effect_until_no_resend_can_come()
 }
 
 #[test]
+fn clients_that_keep_sending_a_large_command_and_closing_do_not_put_it_off() {
+    let solo = &mut filled();
+    let mut copies = Vec::new();
+    for id in 0..RESEND_WINDOW.as_secs() + 1 {
+        let mut copy = Sending::new(solo, id, TRIM);
+        copy.close(solo);
+        copies.push(copy);
+        rounds(solo, 20, &mut Vec::from_iter(&mut copies));
+    }
+    assert_eq!(length(solo), ":40");
+}
+
+#[test]
 fn a_leader_takes_no_step_while_a_last_piece_waits_for_a_resend() {
     let solo = &mut filled();
     let first = &mut waiting(solo, 1, TRIM);
@@ -380,23 +394,79 @@ fn a_new_leader_gives_no_reply_to_a_closed_copy_that_may_have_yielded() {
     assert_eq!([first.result(), second.result(), &length(solo)], ["replaced", ":10", ":40"]);
 }
 
+/// A copy that is committed, with or without old values, and has lost its client.
+fn abandoned_after_commit(solo: &mut Solo, line: &str, has_pin: bool) -> Sending {
+    let mut copy = waiting(solo, 1, line);
+    while copy.claim.reply.is_none() {
+        if has_pin {
+            offer_snapshot(solo);
+        }
+        rounds(solo, 1, &mut [&mut copy]);
+    }
+    copy.close(solo);
+    copy.ask(solo);
+    copy
+}
+
 #[test]
 fn a_committed_store_is_passed_on_only_while_its_sources_are_held() {
     for (has_pin, score) in [(true, "$1 1"), (false, "$1 2")] {
         let solo = &mut filled();
         solo.line("ZADD batch 1 ann");
-        let first = &mut waiting(solo, 1, STORE);
-        while first.claim.reply.is_none() {
-            if has_pin {
-                offer_snapshot(solo);
-            }
-            rounds(solo, 1, &mut [first]);
-        }
-        first.close(solo);
+        let first = &mut abandoned_after_commit(solo, STORE, has_pin);
         let second = &mut Sending::new(solo, 2, STORE);
         finish(solo, &mut [first, second]);
         assert_eq!(solo.line("ZSCORE a ann"), score);
     }
+}
+
+#[test]
+fn a_resend_that_has_taken_a_committed_command_over_is_not_refused() {
+    let solo = &mut filled();
+    let first = &mut abandoned_after_commit(solo, TRIM, false);
+    let second = &mut Sending::new(solo, 2, TRIM);
+    second.ask(solo);
+    solo.leader.set_lease(LeaseState::Lost);
+    finish(solo, &mut [first, second]);
+    assert_eq!(second.result(), ":10");
+}
+
+#[test]
+fn a_sort_into_its_source_runs_again_after_a_write_to_a_key_of_its_pattern() {
+    const SORT: &str = "SORT a BY w_* STORE a";
+    let solo = &mut filled();
+    let first = &mut abandoned_after_commit(solo, SORT, true);
+    solo.line("SET w_m7 -5");
+    let second = &mut Sending::new(solo, 2, SORT);
+    finish(solo, &mut [first, second]);
+    assert_eq!(solo.line("LINDEX a 0"), "$2 m7");
+}
+
+#[test]
+fn a_command_whose_source_has_expired_gives_its_reply_to_nobody() {
+    for (line, has_pin) in [("ZUNIONSTORE b 1 a", true), (TRIM, true), (TRIM, false)] {
+        for (synced, has_expired) in [(false, true), (true, true), (true, false)] {
+            let solo = &mut fill(Solo::new(synced));
+            solo.line("PEXPIRE a 100");
+            let first = &mut abandoned_after_commit(solo, line, has_pin);
+            solo.wall_ms += if has_expired { 200 } else { 50 };
+            let second = &mut Sending::new(solo, 2, line);
+            finish(solo, &mut [first, second]);
+            assert_eq!(second.result() == ":0", has_expired, "{line} {has_pin} {synced}");
+            assert_eq!(first.result() == "replaced", !has_expired);
+        }
+    }
+}
+
+#[test]
+fn a_transaction_that_watches_its_keys_again_is_the_same_request() {
+    let solo = &mut filled();
+    let mut watching = |key: &str| {
+        solo.line("INCR w");
+        Fingerprint::of_transaction(&multi(solo.watches(key), &[ADD]))
+    };
+    let first = watching("w");
+    assert_eq!([watching("w") == first, watching("other") == first], [true, false]);
 }
 
 #[test]
@@ -580,6 +650,7 @@ fn a_copy_that_does_not_fit_waits_for_room_and_silent_ones_are_forgotten() {
     let mut copies = Vec::from_iter((1..COPIES_MAX + 10).map(add));
     copies.iter_mut().for_each(|copy| copy.ask(solo));
     assert_eq!(solo.leader.resends.copies.len(), COPIES_MAX);
+    assert_eq!(poll(solo, &Waiter::Copy(COPIES_MAX as u64)).try_recv(), Ok(WaitResult::Full));
     copies[0].claim.client = Client::Answered;
     copies.remove(0).send(solo);
     assert_eq!(solo.leader.resends.copies.len(), COPIES_MAX - 1);

@@ -65,6 +65,8 @@ struct Pin {
     guards: Vec<Install>,
     /// All keys of a command of this cluster.
     held: Vec<Bytes>,
+    /// When the first of those, or of their fields, expires.
+    expires_ms: u64,
     /// The watch on the pinned keys.
     since: u64,
     /// Whether other clusters have got a marker.
@@ -102,8 +104,10 @@ impl OldValues {
         !self.pins.is_empty()
     }
 
-    pub(super) fn has_pin(&self, write: WriteId) -> bool {
-        self.pins.iter().any(|pin| pin.value.id == write)
+    /// Whether a command of this cluster would still do what its write does: its keys are held, and
+    /// nothing of them has expired.
+    pub(super) fn is_current(&self, write: WriteId, now_ms: u64) -> bool {
+        self.pins.iter().any(|pin| pin.value.id == write && now_ms < pin.expires_ms)
     }
 
     /// Whether writes to a key must wait, because a command that reads it has yet to take effect.
@@ -225,11 +229,21 @@ impl Leader {
             changed.extend(command.first_key().cloned());
         }
         let held = std::mem::replace(&mut before.keys, changed);
+        let (at, mut overlay) = (self.next_context(rows, clock, false)?, before.overlay());
+        let txn =
+            Txn::new(View::new(&*before.snapshot, &mut overlay), at).with_policy(&self.policy);
+        let mut expires_ms = u64::MAX;
+        for key in &held {
+            match flotilla_eval::end_of_key(&txn, key)? {
+                0 => {}
+                end => expires_ms = expires_ms.min(end),
+            }
+        }
         let is_announced = self.run.synced(&self.context, rows)?.is_on()
             && self.policy.shipped_level >= FormatLevel::FIVE;
         let marker = (marker::row(install.staged.id), marker::value(&before.keys));
         if let Some(pin) = self.pin(rows, clock, install, before)? {
-            (pin.held, pin.is_announced) = (held, is_announced);
+            (pin.held, pin.expires_ms, pin.is_announced) = (held, expires_ms, is_announced);
             if is_announced {
                 View::new(rows, &mut self.run.overlay).put(marker.0, marker.1, Parts::REGISTER);
             }
@@ -264,6 +278,7 @@ impl Leader {
             install,
             guards,
             held: Vec::new(),
+            expires_ms: 0,
             since,
             is_announced: false,
             held_back: None,
