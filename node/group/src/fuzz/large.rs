@@ -1,10 +1,10 @@
 //! Fuzz targets for the rows and requests of large writes.
 
 use super::sample::GROUP;
+use super::sample_commands;
 use crate::messages::claim::{Claim, ClaimRequest, Claimed, Client};
 use crate::messages::lock_poll::{LockPoll, Waiter};
 use crate::messages::transaction::Transaction;
-use bytes::Bytes;
 use flotilla_base::fuzz::Target;
 use flotilla_model::Type;
 use flotilla_model::staged::{Change, Install, Staged, decode_piece, encode_piece};
@@ -28,9 +28,7 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("large-piece", vec![piece], decode_piece, |it| encode_piece(it)),
         Target::new("large-install", vec![install], Install::decode, Install::encode),
         // Compares bytes rather than values, because NaN is not equal to itself.
-        Target::of_bytes("large-claim", claims(), |bytes| {
-            ClaimRequest::decode(bytes).map(|request| request.encode())
-        }),
+        claims(),
         Target::new("large-lock-poll", polls.into(), LockPoll::decode, LockPoll::encode),
     ]
 }
@@ -39,29 +37,30 @@ fn delete() -> Command {
     Command::parse(vec!["DEL".into(), "k".into()]).expect("a valid command")
 }
 
-fn claims() -> Vec<Bytes> {
-    let age = Duration::from_secs(5);
-    let encoded = |client| {
-        let has_begun = client == Client::Waiting;
-        let (reply, write) = has_begun.then(|| (Reply::Int(70_000), staged().id)).unzip();
-        let (id, user) = (u64::MAX, "u".into());
-        let claim = Claim { id, connection: 7, user, age, client, has_begun, reply, write };
-        let request = match client {
-            Client::Resent => {
-                Claimed::Transaction(Transaction { then: vec![delete()], ..Default::default() })
-            }
-            _ => Claimed::Command(delete()),
-        };
-        ClaimRequest { group: GROUP, request, claim }.encode()
+/// Compares bytes rather than values, because NaN is not equal to itself.
+fn claims() -> Target {
+    let (age, after) = (Duration::from_millis(900), Duration::from_millis(5));
+    let claim = |client| {
+        let (user, reply) = ("u".into(), (client == Client::Answered).then_some(Reply::Ok));
+        Claim { connection: 7, user, age, client, has_begun: true, reply, ..Claim::first(300) }
     };
-    [
+    let command = Claimed::Command(sample_commands().remove(1));
+    let clients = [
         Client::Waiting,
-        Client::Gone(age),
+        Client::Gone(after),
         Client::Answered,
         Client::Resent,
-        Client::Missed(age),
+        Client::Missed(after),
         Client::Receiving,
-    ]
-    .map(encoded)
-    .into()
+    ];
+    let transaction = Transaction { then: vec![delete()], ..Default::default() };
+    let of_level_six = [
+        (Claimed::Transaction(transaction), claim(Client::Waiting)),
+        (command.clone(), Claim { write: Some(staged().id), ..claim(Client::Answered) }),
+    ];
+    let samples = clients.map(|client| (command.clone(), claim(client))).into_iter();
+    let encoded = |(request, claim)| ClaimRequest { group: GROUP, request, claim }.encode();
+    Target::of_bytes("claim request", samples.chain(of_level_six).map(encoded).collect(), |bytes| {
+        ClaimRequest::decode(bytes).map(|request| request.encode())
+    })
 }

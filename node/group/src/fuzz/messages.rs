@@ -8,7 +8,6 @@ use crate::inspect::digest::{
 };
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitRequest, WaitResult};
 use crate::messages::backup::DeletionNote;
-use crate::messages::claim::{Claim, ClaimRequest, Claimed, Client};
 use crate::messages::exec::{self, Barrier, ExecRequest};
 use crate::messages::sync::{
     AckedPosition, Answer, BatchResult, CursorsRequest, LeaderIs, RemoteBatch, RemoteEffect, Seed,
@@ -33,7 +32,6 @@ use flotilla_model::entry::{Entry, Evaluation, Header, RowOp};
 use flotilla_model::full_state::{RangeRows, encode_effect};
 use flotilla_model::{Type, synced};
 use flotilla_protocol::command::Place;
-use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -48,7 +46,6 @@ pub(crate) fn targets() -> Vec<Target> {
     all.extend(digests());
     all.extend(commands());
     all.extend(waits());
-    all.push(claims());
     all
 }
 
@@ -418,35 +415,4 @@ fn waits() -> Vec<Target> {
         Target::new("wait request", requests, WaitRequest::decode, WaitRequest::encode),
         Target::new("wait answer", result, WaitResult::decode, WaitResult::encode),
     ]
-}
-
-/// Compares bytes rather than values, because NaN is not equal to itself.
-fn claims() -> Target {
-    let (age, after) = (Duration::from_millis(900), Duration::from_millis(5));
-    let clients = [
-        Client::Waiting,
-        Client::Gone(after),
-        Client::Answered,
-        Client::Resent,
-        Client::Missed(after),
-        Client::Receiving,
-    ];
-    let request = |client| {
-        let (user, reply) = ("u".into(), (client == Client::Answered).then_some(Reply::Ok));
-        let claim = Claim {
-            id: 300,
-            connection: 7,
-            user,
-            age,
-            client,
-            has_begun: true,
-            reply,
-            write: None,
-        };
-        ClaimRequest { group: GROUP, request: Claimed::Command(sample_commands().remove(1)), claim }
-            .encode()
-    };
-    Target::of_bytes("claim request", clients.map(request).into(), |bytes| {
-        ClaimRequest::decode(bytes).map(|request| request.encode())
-    })
 }
