@@ -66,12 +66,14 @@ impl Leader {
         job: JobId,
     ) -> io::Result<()> {
         // A restore installs each large key before it sends more, and before it ends.
-        let installed = matches!(step, Step::InPlace(step) if step.may_install())
-            && (self.install_piece(rows, clock)? || self.is_installing(rows)?);
+        let may_install = matches!(step, Step::InPlace(step) if step.may_install());
+        let installed = may_install && self.install_piece(rows, clock)?;
         let has_stamp = !self.split.is_closed() && !matches!(step, Step::Split(_));
         let at = self.next_context(rows, clock, has_stamp)?;
         let answer = match step {
             _ if installed => Answer::Done,
+            // A last piece waits, and `Done` would be repeated without a pause.
+            _ if may_install && self.is_installing(rows)? => Answer::Retry { leader: None },
             Step::Hold(hold) => self.hold(rows, hold.archive, Some(hold))?,
             Step::Release { archive, dry_run } => {
                 let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;

@@ -1,5 +1,6 @@
 use super::*;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
+use crate::leader::claims::tests::{TRIM, abandoned_after_commit, filled, finish};
 use crate::messages::backup::{InPlaceRun, InPlaceStep};
 use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
@@ -153,6 +154,18 @@ fn last_piece() -> Piece {
 fn run_of(answer: Answer) -> InPlaceRun {
     let Answer::InPlace(run) = answer else { panic!("{answer:?}") };
     run
+}
+
+#[test]
+fn a_restore_pauses_while_a_last_piece_waits_for_a_resend() {
+    let solo = &mut filled();
+    begin_in_place(solo, 1, false);
+    let trim = &mut abandoned_after_commit(solo, TRIM, false);
+    let end = |solo: &mut Solo| step(solo, Step::InPlace(InPlaceStep::Finish { attempt: 1 }));
+    let answer = (0..10).map(|_| end(solo)).find(|answer| *answer != Answer::Done);
+    assert_eq!(answer, Some(Answer::Retry { leader: None }));
+    finish(solo, &mut [trim]);
+    assert!(!run_of(end(solo)).progress.loading);
 }
 
 #[test]

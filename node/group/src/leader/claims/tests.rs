@@ -395,7 +395,11 @@ fn a_new_leader_gives_no_reply_to_a_closed_copy_that_may_have_yielded() {
 }
 
 /// A copy that is committed, with or without old values, and has lost its client.
-fn abandoned_after_commit(solo: &mut Solo, line: &str, has_pin: bool) -> Sending {
+pub(in crate::leader) fn abandoned_after_commit(
+    solo: &mut Solo,
+    line: &str,
+    has_pin: bool,
+) -> Sending {
     let mut copy = waiting(solo, 1, line);
     while copy.claim.reply.is_none() {
         if has_pin {
