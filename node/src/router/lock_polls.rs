@@ -51,3 +51,27 @@ impl Router {
         let _ = timeout_at(until.map_or(longest, |until| until.min(longest)).into(), polling).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::router::tests::leaderless;
+    use crate::router::wait::POLLS_FORWARDED_MAX;
+    use flotilla_topology::api::ClusterMap;
+    use std::sync::Arc;
+    use std::sync::atomic::Ordering;
+
+    #[tokio::test]
+    async fn a_poll_beyond_a_limit_pauses_but_one_below_level_six_does_not() {
+        let (router, poll) =
+            (leaderless(), LockPoll { group: GroupId(1), waiter: Waiter::Copy(1) });
+        router.polls_forwarded.store(POLLS_FORWARDED_MAX, Ordering::Relaxed);
+        for (level, pauses) in [(FormatLevel::FIVE, false), (FormatLevel::SIX, true)] {
+            let map = ClusterMap::clone(&router.routes.map().unwrap());
+            router.routes.set_map(Arc::new(ClusterMap { level, ..map }));
+            let began = Instant::now();
+            assert_eq!(router.poll_lock(&poll, Some("n2")).await, WaitResult::Full);
+            assert_eq!(began.elapsed() >= WAIT_MAX, pauses);
+        }
+    }
+}

@@ -308,9 +308,9 @@ impl Router {
         (kind, payload): (u16, Bytes),
         max: Duration,
     ) -> Option<WaitResult> {
+        let _permit = PollPermit::take(&self.polls_forwarded)?;
         let elsewhere = WaitResult::NotLeader { leader: None };
         let Some(client) = self.routes.client(Role::Node, node) else { return Some(elsewhere) };
-        let _permit = PollPermit::take(&self.polls_forwarded)?;
         let answer = client.call(Class::Wait, kind, payload, max + POLL_GRACE).await;
         Some(answer.ok().and_then(|answer| WaitResult::decode(&answer).ok()).unwrap_or(elsewhere))
     }

@@ -18,7 +18,7 @@ fn connect(demo: &Demo, region: &str) -> Connection {
 }
 
 /// Makes east the home of `default`, and waits until west forwards to it.
-fn assign_home(demo: &Demo) {
+pub fn assign_home(demo: &Demo) {
     demo.moves_home(&["namespace", "home", "default", "east"]);
     await_standby(demo, "west", "default", "east");
     REGIONS.iter().for_each(|region| await_writes(demo, region));

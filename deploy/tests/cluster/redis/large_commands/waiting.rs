@@ -4,8 +4,9 @@
 //! time has proved nothing, and is repeated.
 
 use super::{call, fill};
+use crate::forwarding::assign_home;
 use crate::harness::{
-    Connection, Demo, Node, Redis, TIMEOUT, alone, ensure, eventually, light, metric,
+    Connection, Demo, Node, Redis, TIMEOUT, alone, ensure, eventually, light, metric, words,
 };
 use serde_json::{Value as Json, json};
 use std::time::{Duration, Instant};
@@ -36,6 +37,15 @@ impl Leader {
         Leader { address: super::address(demo, node), process }.filled()
     }
 
+    /// Starts three nodes with one group. Also returns their numbers, the leader's first.
+    fn with_followers() -> (Demo, Leader, [usize; 3]) {
+        let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
+        demo.wait_for_preferred_leaders();
+        let at = demo.leader_of("east", "{k}board");
+        let leader = Leader::in_demo(&demo, at);
+        (demo, leader, [0, 1, 2].map(|offset| (at + offset) % 3))
+    }
+
     fn filled(self) -> Leader {
         fill(&self.address, ("ZADD {k}board", "# m#"), MEMBERS, 1000);
         self
@@ -52,6 +62,18 @@ impl Leader {
         client.send_line(large);
         eventually("the command has begun", || ensure(self.count("waits_total") > before, before));
         client
+    }
+
+    /// Sends a large command, and closes one side of its connection once it is committed.
+    fn lock(&self, large: &str) -> Option<(Connection, Hold<'_>)> {
+        let pieces = |phase: &str| self.count(&format!("pieces_total{{phase=\"{phase}\"}}"));
+        let before = pieces("installed");
+        let client = self.begin(large);
+        eventually("it is committed", || ensure(pieces("installed") > before, before));
+        let hold = Hold { leader: self, until: Instant::now() + RESEND_WINDOW };
+        client.half_close();
+        // Its node must have had the time of two pieces to notice the close.
+        (pieces("installed") + 2.0 < pieces("staged")).then_some((client, hold))
     }
 
     /// Abandons a large command, which then holds its keys.
@@ -210,11 +232,8 @@ fn the_reply_deadline_drops_no_write_of_a_client_that_has_gone() {
 #[test]
 fn resent_commands_transactions_and_scripts_count_once_through_any_nodes() {
     in_time(|| {
-        let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
-        demo.wait_for_preferred_leaders();
-        let at = demo.leader_of("east", "{k}board");
-        let leader = Leader::in_demo(&demo, at);
-        let nodes = [0, 1, 2].map(|offset| super::address(&demo, (at + offset) % 3));
+        let (demo, leader, nodes) = Leader::with_followers();
+        let nodes = nodes.map(|node| super::address(&demo, node));
         let requests = [increments("ann"), increments("bob")].concat();
         let hold = leader.hold(STORE)?;
         hold.queue(&nodes[0], &requests)?;
@@ -241,10 +260,8 @@ fn resent_commands_transactions_and_scripts_count_once_through_any_nodes() {
 #[test]
 fn waiting_requests_follow_a_killed_leader_without_an_unknown_outcome() {
     in_time(|| {
-        let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
-        demo.wait_for_preferred_leaders();
-        let at = demo.leader_of("east", "{k}board");
-        let (leader, follower) = (Leader::in_demo(&demo, at), super::address(&demo, (at + 1) % 3));
+        let (demo, leader, [at, follower, _]) = Leader::with_followers();
+        let follower = super::address(&demo, follower);
         let requests = Vec::from_iter(["a", "b", "c"].into_iter().flat_map(increments));
         let hold = leader.hold(STORE)?;
         let mut clients = hold.queue(&follower, &requests)?;
@@ -290,6 +307,92 @@ fn a_blocked_pop_waits_within_its_timeout_and_is_woken() {
 }
 
 #[test]
+fn a_pop_and_a_read_at_a_follower_do_not_repeat_their_attempts() {
+    /// Polling would make over ten attempts in this time.
+    const WATCHED: Duration = Duration::from_millis(500);
+    in_time(|| {
+        let (demo, leader, [_, follower, _]) = Leader::with_followers();
+        let process = demo.cluster("east")["nodes"][follower].clone();
+        let attempts = || metric(&process, "flotilla_forwarded_total").iter().sum::<f64>();
+        let reply_behind = |hold: Hold<'_>, line: &str| {
+            let before = attempts();
+            let mut client = sent(&super::address(&demo, follower), line);
+            std::thread::sleep(WATCHED);
+            let made = attempts() - before;
+            hold.lasts()?;
+            assert!(made <= 3.0, "{made} attempts at {line}");
+            Some(client.frame())
+        };
+        assert_eq!(reply_behind(leader.hold(STORE)?, "BZPOPMIN {k}board 0")?, "{k}board m0 0");
+        fill(&leader.address, ("ZADD {k}board", "# n#"), 3 * MEMBERS, 1000);
+        let (_renaming, hold) = leader.lock("RENAME {k}board {k}live")?;
+        assert_eq!(call(&leader.address, "SET {k}mark 1"), "OK", "now the lock is applied too");
+        assert_eq!(reply_behind(hold, "EXISTS {k}board {k}other")?, "0");
+        demo.stop();
+        Some(())
+    });
+}
+
+#[test]
+fn the_deepest_reply_of_a_waiting_transaction_reaches_a_follower() {
+    let nested = |depth: usize| {
+        let script = format!(
+            "local r = redis.call('zincrby', KEYS[1], 1, 'ann') \
+             for _ = 1, {depth} do r = {{r}} end return r"
+        );
+        format!("TXN IF {{k}}board EXISTS THEN 4 EVAL \"{script}\" 1 {{k}}board")
+    };
+    in_time(|| {
+        let (demo, leader, [_, follower, _]) = Leader::with_followers();
+        let follower = super::address(&demo, follower);
+        let mut clients = leader.hold(STORE)?.queue(&follower, &[nested(14)])?;
+        assert_eq!(clients[0].frame(), "1 1");
+        let deeper = call(&follower, &nested(15));
+        assert!(deeper.contains("ERR"), "{deeper}");
+        demo.stop();
+        Some(())
+    });
+}
+
+#[test]
+fn a_replaced_request_ends_at_once_unless_others_follow_it() {
+    in_time(|| {
+        let node = Node::ready();
+        let leader = Leader::of(&node);
+        let [last, _, first] = increments("ann");
+        let pipeline = format!("{first}\r\nZSCORE {{k}}board ann3");
+        let hold = leader.hold(STORE)?;
+        let mut replaced = hold.queue(&leader.address, &[last.clone(), pipeline])?;
+        replaced.iter().for_each(Connection::half_close);
+        let _resends = hold.queue(&leader.address, &[last, first])?;
+        assert!(replaced[0].frame().starts_with("UNKNOWN"));
+        hold.lasts()?;
+        assert!(replaced[1].frame().starts_with("UNKNOWN"));
+        assert_eq!(replaced[1].frame(), "1", "the read follows the write that replaced its own");
+        Some(())
+    });
+}
+
+#[test]
+fn a_transaction_from_another_region_waits_at_its_home_and_counts_once() {
+    in_time(|| {
+        let demo = Demo::start(&words("--witness --nodes 1 --partitions 1 --rtt 2ms"));
+        assign_home(&demo);
+        let leader = Leader::in_demo(&demo, 0);
+        // Such a home records the replies of forwarded writes, once its peer has seen it wait.
+        demo.automate(&["--wait-regions", "1"]);
+        demo.is_protected("east");
+        let west = demo.address("west", 0, "forwarding");
+        assert_eq!(call(&west, "SET {k}mark 1"), "OK");
+        let [_, transaction, _] = increments("ann");
+        let mut client = leader.hold(STORE)?.await_waits(1, || sent(&west, &transaction))?;
+        assert_eq!(last_reply(&mut client, &transaction), "1");
+        demo.stop();
+        Some(())
+    });
+}
+
+#[test]
 fn both_regions_show_old_values_also_to_transactions_and_scripts_until_no_resend_can_come() {
     const READS: [&str; 3] = [
         "ZCARD {k}live",
@@ -303,19 +406,13 @@ fn both_regions_show_old_values_also_to_transactions_and_scripts_until_no_resend
         fill(&east, ("ZADD {k}board", "# n#"), 3 * MEMBERS, 1000);
         assert_eq!(call(&east, "ZADD {k}live 0 old"), "1");
         Redis::new(&west).becomes(&["ZCARD", "{k}live"], "1");
-        let installed = || leader.count("pieces_total{phase=\"installed\"}");
-        let mut renaming = leader.begin("RENAME {k}board {k}live");
-        eventually("it is committed", || ensure(installed() > 0.0, "nothing is installed"));
-        let closed = Instant::now();
-        renaming.half_close();
-        // Its node must have had the time of two pieces to notice the close.
-        (installed() + 2.0 < leader.count("pieces_total{phase=\"staged\"}")).then_some(())?;
+        let (mut renaming, hold) = leader.lock("RENAME {k}board {k}live")?;
         let mut old_reads = 0;
         for (address, lines) in
             [&east, &west].map(|it| READS.map(|lines| (it, lines))).concat().into_iter().cycle()
         {
             let reply = last_reply(&mut sent(address, lines), lines);
-            if closed.elapsed() >= RESEND_WINDOW {
+            if hold.lasts().is_none() {
                 break;
             }
             assert!(["1", "0 1"].contains(&reply.as_str()), "{lines} at {address}: {reply}");
