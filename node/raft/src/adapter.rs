@@ -4,13 +4,13 @@
 //! the Raft thread, so the calls run on a separate thread. That costs two thread switches, so a
 //! small chunk of entries is applied inline unless the state machine reports that it may block.
 
-use crate::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
+use crate::config::{C, RaftLogId, Snapshot, SnapshotMeta, StoredMembership};
 use crate::convert::{self, invalid};
 use crate::machine::{SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine};
 use crate::types::{Applied, Body, RaftRole};
 use flotilla_topology::ids::LogId;
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine, Snapshot};
+use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
 use std::io;
@@ -205,12 +205,7 @@ impl RaftStateMachine<C> for Machine {
     /// Takes a new snapshot each time, since an older one would leave the receiver more to catch up
     /// on. Never `None` once anything is applied: a leader that needs a snapshot and gets none
     /// stops permanently.
-    async fn get_current_snapshot(
-        &mut self,
-    ) -> Result<
-        Option<Snapshot<CommittedLeaderId, u64, crate::types::Member, SnapshotData>>,
-        io::Error,
-    > {
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         if self.call(|inner| inner.applied()).await?.log_id.index == 0 {
             return Ok(None);
         }
@@ -232,8 +227,6 @@ fn pump(
     Ok(sink)
 }
 
-type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<C>;
-
 /// OpenRaft's snapshot builder. It builds nothing, and only reports how far the state is durable,
 /// which is how far the log may be purged.
 pub(crate) struct MarkerBuilder(Option<io::Result<Applied>>);
@@ -241,10 +234,7 @@ pub(crate) struct MarkerBuilder(Option<io::Result<Applied>>);
 impl RaftSnapshotBuilder<C> for MarkerBuilder {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(
-        &mut self,
-    ) -> Result<Snapshot<CommittedLeaderId, u64, crate::types::Member, SnapshotData>, io::Error>
-    {
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let applied = self
             .0
             .take()

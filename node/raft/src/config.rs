@@ -1,5 +1,6 @@
 //! OpenRaft's type configuration and settings.
 
+use crate::adapter::SnapshotData;
 use crate::follower_lease::Hold;
 use crate::types::{Member, Outcome, Settings};
 use bytes::Bytes;
@@ -40,12 +41,14 @@ impl RaftTypeConfig for C {
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Payload, u64, Member>;
+    type Membership = openraft::Membership<u64, Member>;
+    type MembershipEdit = openraft::ChangeMembers<u64, Member>;
+    type Payload = openraft::EntryPayload<Payload, Self::Membership>;
     type Entry = openraft::Entry<
         <Self::LeaderId as RaftLeaderId>::Committed,
         <Self as RaftTypeConfig>::Payload,
     >;
-    type AsyncRuntime = crate::runtime::Runtime;
+    type AsyncRuntime = openraft_rt_tokio::TokioRuntime;
     type Responder<T>
         = Answer<T>
     where
@@ -62,6 +65,7 @@ pub(crate) type Vote = openraft::alias::VoteOf<C>;
 pub(crate) type RaftLogId = openraft::alias::LogIdOf<C>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<C>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<C>;
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<C, SnapshotData>;
 
 /// Delivers a proposal's outcome to the group's completion queue, which saves a channel per
 /// proposal.
@@ -108,7 +112,6 @@ const PAYLOAD_ENTRIES_MAX: u64 = 1 << 48;
 pub(crate) fn openraft_config(
     name: String,
     settings: &Settings,
-    may_elect: bool,
 ) -> Result<Arc<openraft::Config>, String> {
     settings.validate()?;
     let config = openraft::Config {
@@ -123,16 +126,18 @@ pub(crate) fn openraft_config(
         max_in_snapshot_log_to_keep: u64::MAX,
         // `install_snapshot_timeout` is only a hint to our network layer, which ignores it: a
         // transfer may take any time while it progresses.
-        enable_elect: may_elect,
+        // `heartbeats` replaces OpenRaft's own, and `election_timer` enables the elections.
+        enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
-        // Otherwise a restarted leader resumes its old term without a new blank entry, and would
-        // reuse (term, seq) numbers.
+        // Otherwise a restarted leader campaigns at once, without a pre-vote, and deposes its
+        // successor.
         enable_leader_restore: Some(false),
         // A follower whose log went back is sent the entries again. Such a replica is normally
         // rebuilt under a new id, but that needs PD; without this it would never catch up.
         allow_log_reversion: Some(true),
         // Without an upper bound a follower that was away gets its entries a second late.
-        backoff: "50ms 100ms ...300ms".to_owned(),
+        backoff: Some("50ms 100ms ...300ms".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(|error| error.to_string())

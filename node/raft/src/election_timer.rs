@@ -1,13 +1,14 @@
-//! Decides when OpenRaft's ticks run on a replica, and so when it may start an election. Sans-I/O.
+//! Decides when a replica sends heartbeats, and when OpenRaft may start an election. Sans-I/O.
 //!
-//! * A leader does not tick, but sends `heartbeats` unless it is parked. A syncer does neither.
-//! * A follower ticks only once its leader has been silent for a lease, which is over a round before
-//!   its election timeout. Fifty ticks a second would cost more than the heartbeats do.
-//! * Elections that follow each other closely back off exponentially: the ticks, and with them the
-//!   next election, wait for a longer silence. Leadership transfers and failed pre-votes do not
-//!   count, so neither a rolling restart nor a partition slows the next failover.
+//! * A leader sends `heartbeats` unless it is parked. A syncer never starts an election.
+//! * A follower may start one only once its leader has been silent for a lease, which is over a
+//!   round before its election timeout. A stall of this process does not count as silence.
+//! * Elections that follow each other closely back off exponentially: the next one waits for a
+//!   longer silence. Leadership transfers and failed pre-votes do not count, so neither a rolling
+//!   restart nor a partition slows the next failover.
 //!
-//! Safety does not depend on this module, since Raft allows any delay of an election.
+//! Raft allows any delay of an election. Reads depend only on the delay after a restart, see
+//! [`ElectionTimer::set_restarting`].
 //!
 //! In one datacenter, the backoff starts at 0.6 to 1.2 s and doubles up to 4.8 to 9.6 s. A leader
 //! does not transfer its leadership to the preferred node while it would back off, which is for at
@@ -43,6 +44,7 @@ pub(crate) struct ElectionTimer {
 struct State {
     duty: Duty,
     is_parked: bool,
+    is_restarting: bool,
     /// No election was due in the last round. Without rounds, this stays false.
     waits: bool,
     /// The timer that runs.
@@ -63,6 +65,7 @@ impl ElectionTimer {
         let state = State {
             duty: Duty::Elections,
             is_parked: false,
+            is_restarting: false,
             waits: false,
             running: Duty::Elections,
             term: 0,
@@ -74,9 +77,15 @@ impl ElectionTimer {
         ElectionTimer { lease, state: Mutex::new(state), switch: OnceLock::new() }
     }
 
-    /// Connects the timer to OpenRaft, whose ticks are running.
+    /// Connects the timer to OpenRaft, and starts what is due.
     pub(crate) fn connect(&self, switch: impl Fn(Duty) + Send + Sync + 'static) {
-        self.switch.get_or_init(|| Box::new(switch));
+        let state = self.state.lock();
+        self.switch.get_or_init(|| Box::new(switch))(state.running);
+    }
+
+    /// While set, the replica starts no election: a leader may hold a lease from before its restart.
+    pub(crate) fn set_restarting(&self, is_restarting: bool) {
+        self.change(|state| state.is_restarting = is_restarting);
     }
 
     pub(crate) fn set_duty(&self, duty: Duty) {
@@ -135,7 +144,8 @@ impl ElectionTimer {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
         change(&mut state);
-        let rests = state.is_parked || (state.duty == Duty::Elections && state.waits);
+        let waits = state.waits || state.is_restarting;
+        let rests = state.is_parked || (state.duty == Duty::Elections && waits);
         let running = if rests { Duty::Nothing } else { state.duty };
         if std::mem::replace(&mut state.running, running) != running
             && let Some(switch) = self.switch.get()
@@ -156,7 +166,7 @@ mod tests {
         (ElectionTimer::new(Duration::from_millis(600), now), now)
     }
 
-    /// Runs rounds until the replica ticks, and returns the milliseconds that have passed.
+    /// Runs rounds until the replica may start an election, and returns the milliseconds that have passed.
     fn wait(timer: &ElectionTimer, now: &mut Instant) -> u128 {
         let start = *now;
         loop {
@@ -204,6 +214,17 @@ mod tests {
         timer.round(49 * STEP, now);
         timer.hear(1, now);
         assert_eq!(wait(&timer, &mut now), 500);
+    }
+
+    #[test]
+    fn a_restarting_replica_starts_no_election_whatever_else_wakes_it() {
+        let (timer, now) = timer();
+        timer.set_restarting(true);
+        timer.round(Duration::ZERO, now + 50 * STEP);
+        timer.set_parked(false);
+        assert_eq!(timer.state.lock().running, Duty::Nothing);
+        timer.set_restarting(false);
+        assert_eq!(timer.state.lock().running, Duty::Elections);
     }
 
     #[test]

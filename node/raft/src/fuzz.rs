@@ -14,7 +14,7 @@ use flotilla_base::fuzz::sample::{AT, GROUP};
 use flotilla_net::transport::kinds;
 use flotilla_topology::ids::{GroupId, LogId, ReplicaId};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
     TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +76,8 @@ fn requests() -> Vec<Target> {
             Ok(append.encode(&address))
         }),
         Target::of_bytes("raft vote", votes.to_vec(), |bytes| {
-            let (address, request) = addressed(bytes, wire::take_vote_request)?;
+            let (address, request) =
+                addressed(bytes, |input| wire::take_vote_request(input, vote()))?;
             Ok(wire::encode_vote_request(&address, &request))
         }),
         Target::of_bytes("raft transfer", vec![transfer], |bytes| {
@@ -147,12 +148,11 @@ fn coalesced_heartbeats() -> Vec<Target> {
 
 fn answers() -> Vec<Target> {
     let at = convert::raft_log_id(AT);
-    let conflict = at.map(|at| Err(StreamAppendError::Conflict(at)));
-    let appended: Vec<StreamAppendResult<C>> =
-        [Ok(at), Ok(None), Err(StreamAppendError::HigherVote(vote()))]
-            .into_iter()
-            .chain(conflict)
-            .collect();
+    let conflicts = [None, Some(ConflictHint::new(Vec::from_iter(at)))]
+        .into_iter()
+        .filter_map(|hint| Some(Err(AppendError::Conflict { log_id: at?, hint })));
+    let appended = [Ok(at), Ok(None), Err(AppendError::HigherVote(vote()))].into_iter();
+    let encode_appended = |result: AppendResult<C>| wire::encode_append_answer(&result, true);
     let changed = TransferLeaderError::VoteChanged { expected: vote(), actual: vote() };
     let unflushed = TransferLeaderError::LogNotFlushed { expected: at, actual: None };
     let transferred = [Ok(()), Err(changed), Err(unflushed)];
@@ -166,8 +166,8 @@ fn answers() -> Vec<Target> {
     vec![
         Target::of_bytes(
             "append answer",
-            appended.iter().map(wire::encode_append_answer).collect(),
-            |bytes| wire::decode_append_answer(bytes).map(|a| wire::encode_append_answer(&a)),
+            appended.chain(conflicts).map(encode_appended).collect(),
+            move |bytes| wire::decode_append_answer(bytes).map(encode_appended),
         ),
         Target::of_bytes(
             "vote answer",

@@ -1,4 +1,4 @@
-//! Sends a leader's heartbeats, in place of OpenRaft's ticks, which run five times per heartbeat.
+//! Sends a leader's heartbeats, in place of OpenRaft's timer for each group.
 //!
 //! All groups of a process beat at the same moments, so they share wake-ups and packets. A leader
 //! whose majority responds late beats less often, so that an overloaded cluster gets to its work.

@@ -4,9 +4,7 @@
 //! A voter that responds to a leader's message will not elect another leader for at least
 //! [`VOTER_LEASE_MIN`] after receiving it. OpenRaft also tracks acknowledgement times, but reads
 //! cannot rely on them:
-//! * It treats a response to entries as acknowledging everything that it has queued after them
-//!   since, although that may be lost, in flight or delayed (see `commit_notify`).
-//! * It counts what `network::match_point` and `network::slow_member` answer locally.
+//! * It counts the heartbeats that `network::slow_member` acknowledges locally.
 //! * It assumes this process's lease duration, but other processes may have different settings.
 //! * Its clock stops while the machine is suspended.
 //!

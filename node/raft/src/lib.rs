@@ -12,9 +12,6 @@
 //! Out of scope: what entries mean, the (term, seq) sequence guard, and which members a group
 //! should have.
 //!
-//! OpenRaft is pinned to an exact version, because it is an alpha release whose API changes.
-//! `node/embedded` also pins its companion crates, for projects without this lock file.
-//!
 //! This crate is internal to Flotilla: its API may change in any release.
 
 mod adapter;
@@ -39,7 +36,6 @@ mod parking;
 mod peer;
 mod purge;
 mod registry;
-mod runtime;
 mod server;
 mod staleness;
 mod status;

@@ -1,5 +1,5 @@
-//! The parking (quiescence) state machine of one replica. While a replica is parked, OpenRaft's
-//! ticks are stopped, so there are no heartbeats or elections and the group costs nothing.
+//! The parking (quiescence) state machine of one replica. While a replica is parked, its Raft
+//! timers are stopped, so there are no heartbeats or elections and the group costs nothing.
 //! Sans-I/O: the caller supplies the time, the log state and the messages.
 //!
 //! ```text
@@ -82,7 +82,7 @@ enum State {
         /// The election timeout, randomized so that followers do not all campaign at once.
         timeout: Duration,
     },
-    /// A leader's ticks run again. A follower's resume in the next round, after it has handled the
+    /// A leader's timers run again. A follower's resume in the next round, after it has handled the
     /// message that woke it.
     Waking {
         /// Earliest time to park again.
@@ -104,16 +104,22 @@ pub(crate) struct Parking {
     /// The position at which the leader woke, if it has had only background entries since. Locked
     /// after `state`.
     background_after: Mutex<Option<ParkPosition>>,
-    /// Starts or stops OpenRaft's ticks. Called under the lock, so in the order of the changes.
-    tick: Box<dyn Fn(bool) + Send + Sync>,
+    /// Starts or stops the replica's timers. Called under the lock, so in the order of the changes.
+    run_timers: Box<dyn Fn(bool) + Send + Sync>,
 }
 
 impl Parking {
     /// Starts in the awake state.
-    pub(crate) fn new(tick: impl Fn(bool) + Send + Sync + 'static) -> Parking {
+    pub(crate) fn new(run_timers: impl Fn(bool) + Send + Sync + 'static) -> Parking {
         let state = Mutex::new(State::Awake { position: None, not_before: None });
         let (mode, used) = (AtomicU8::new(AWAKE), AtomicBool::new(false));
-        Parking { mode, used, state, background_after: Mutex::default(), tick: Box::new(tick) }
+        Parking {
+            mode,
+            used,
+            state,
+            background_after: Mutex::default(),
+            run_timers: Box::new(run_timers),
+        }
     }
 
     /// Records a read or a proposal. Returns true if the caller must first wait for a majority to
@@ -161,13 +167,13 @@ impl Parking {
         let mut state = self.state.lock();
         let State::Leads { position, .. } = *state else { return false };
         *self.background_after.lock() = for_background.then_some(position);
-        (self.tick)(true);
+        (self.run_timers)(true);
         self.set(&mut state, State::Waking { not_before: None });
         true
     }
 
     /// Wakes the replica for any message but a coalesced heartbeat or a vote request. A follower's
-    /// ticks resume only in the next round, after the message is handled. Otherwise its leader
+    /// timers resume only in the next round, after the message is handled. Otherwise its leader
     /// would seem to have been silent for the whole parked period.
     pub(crate) fn hear(&self) {
         if self.wake_leader() || !self.is_parked() {
@@ -183,9 +189,9 @@ impl Parking {
     pub(crate) fn woken(&self) {
         let mut state = self.state.lock();
         if matches!(*state, State::Waking { .. }) {
-            // The replica may have woken as a follower, with its ticks still stopped, and been
+            // The replica may have woken as a follower, with its timers still stopped, and been
             // elected since.
-            (self.tick)(true);
+            (self.run_timers)(true);
             self.set(&mut state, State::Awake { position: None, not_before: None });
         }
     }
@@ -225,7 +231,7 @@ impl Parking {
                     return false;
                 }
                 *background_after = None;
-                (self.tick)(false);
+                (self.run_timers)(false);
                 let heard = voters.map(|voter| (voter, now)).collect();
                 self.set(&mut state, State::Leads { position, heard });
                 true
@@ -239,20 +245,20 @@ impl Parking {
                 if position == Some(*agreed) && !silent && !used {
                     return true;
                 }
-                (self.tick)(true);
+                (self.run_timers)(true);
                 let not_before = silent.then(|| now + settings.park_again());
                 self.set(&mut state, State::Waking { not_before });
                 false
             }
             State::Waking { not_before } => {
                 let not_before = *not_before;
-                (self.tick)(true);
+                (self.run_timers)(true);
                 self.set(&mut state, State::Awake { position: None, not_before });
                 false
             }
             // The replica was elected meanwhile.
             State::Follows { .. } => {
-                (self.tick)(true);
+                (self.run_timers)(true);
                 self.set(&mut state, State::Waking { not_before: None });
                 false
             }
@@ -278,7 +284,7 @@ impl Parking {
             heard.entry(member).and_modify(|at| *at = now);
             return false;
         }
-        (self.tick)(true);
+        (self.run_timers)(true);
         let not_before = Some(now + settings.park_again());
         self.set(&mut state, State::Waking { not_before });
         true
@@ -302,7 +308,7 @@ impl Parking {
             return false;
         }
         if !matches!(*state, State::Follows { .. }) {
-            (self.tick)(false);
+            (self.run_timers)(false);
         }
         self.set(&mut state, State::Follows { leader, heard: now, timeout });
         true
@@ -328,7 +334,7 @@ impl Parking {
             State::Leads { .. } | State::Waking { .. } => false,
             State::Awake { .. } => return false,
         };
-        (self.tick)(true);
+        (self.run_timers)(true);
         self.set(&mut state, State::Awake { position: None, not_before: None });
         silent
     }
@@ -350,7 +356,7 @@ impl Parking {
                 Ballot::Pass
             }
             State::Leads { .. } => {
-                (self.tick)(true);
+                (self.run_timers)(true);
                 self.set(&mut state, State::Waking { not_before: None });
                 Ballot::Lead
             }

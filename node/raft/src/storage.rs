@@ -3,7 +3,6 @@
 use crate::config::{C, Entry, RaftLogId, Vote};
 use crate::convert::{self, invalid};
 use crate::log::{Log, Record};
-use crate::network::match_point::GUESSES;
 use flotilla_topology::ids::LogId;
 use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -44,14 +43,11 @@ pub(crate) async fn drop_replaced<L: Log>(log: &L, applied: LogId) -> io::Result
 #[derive(Clone)]
 pub(crate) struct Storage<L> {
     log: L,
-    /// How many more appends of this reader get a single entry. Each replication stream has its own
-    /// reader, and its first probes are usually not sent (see `network::match_point`).
-    short_reads: usize,
 }
 
 impl<L: Log> Storage<L> {
     pub(crate) fn new(log: L) -> Storage<L> {
-        Storage { log, short_reads: GUESSES.len() }
+        Storage { log }
     }
 
     /// Converts OpenRaft's range to a half-open range of our indexes, clamped to the log.
@@ -102,9 +98,7 @@ impl<L: Log> RaftLogReader<C> for Storage<L> {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        let most = if self.short_reads > 0 { 1 } else { APPEND_ENTRIES_MAX };
-        self.short_reads = self.short_reads.saturating_sub(1);
-        let end = end.min(start.saturating_add(most));
+        let end = end.min(start.saturating_add(APPEND_ENTRIES_MAX));
         // The range is not clamped: a request for a purged entry must fail, or replication would
         // mistake a later entry for it.
         if start >= end { Ok(Vec::new()) } else { self.read(start + 1, end + 1).await }
@@ -159,7 +153,7 @@ impl<L: Log> RaftLogStorage<C> for Storage<L> {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Storage::new(self.log.clone())
+        self.clone()
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {

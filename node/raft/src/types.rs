@@ -1,6 +1,6 @@
 //! The Raft types that the rest of the program uses.
 //!
-//! Nothing here refers to OpenRaft, which is an alpha whose types change between releases.
+//! Nothing here refers to OpenRaft, whose types change between releases.
 //! `convert` is the only module that maps between its types and ours.
 
 use crate::leader_lease::VOTER_LEASE_MIN;

@@ -12,12 +12,13 @@ use crate::log::{Record, RecordKind};
 use crate::types::Applied;
 use bytes::Bytes;
 use flotilla_base::codec::{
-    DecodeError, Decoder, Encoder, WireValue, decode_payload, encode_payload, unseal_bytes, wire,
+    DecodeError, Decoder, Encoder, WireValue, decode_payload, encode_payload, put_list,
+    unseal_bytes, wire,
 };
 use flotilla_net::transport::kinds;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
@@ -30,6 +31,8 @@ pub(crate) const IDLE_MAX: std::time::Duration = std::time::Duration::from_secs(
 const ENTRIES_MAX: usize = 16 << 10;
 /// Bytes of one entry, at most: the transport's frame limit is above it.
 const ENTRY_BYTES_MAX: usize = 64 << 20;
+/// The most positions in a conflict hint that the decoder accepts: more than OpenRaft gives.
+const HINT_POSITIONS_MAX: usize = 64;
 /// The largest accepted snapshot chunk, with a margin above [`crate::machine::CHUNK_BYTES_MAX`].
 const CHUNK_BYTES_MAX: usize = 2 * crate::machine::CHUNK_BYTES_MAX;
 
@@ -98,6 +101,17 @@ fn decode_answer<T>(
     decode_payload(VERSION, Decoder::shared(bytes), take)
 }
 
+/// A random id for which [`takes_hints`] holds.
+pub(crate) fn new_stream_id() -> u64 {
+    rand::random::<u64>() << 2 | 2
+}
+
+/// Whether the sender of a stream can decode a conflict hint. Releases before 0.6.0 cannot, and use
+/// only odd ids. They accept any id but 0, which is for standalone appends.
+pub(crate) fn takes_hints(stream: u64) -> bool {
+    stream != 0 && stream.is_multiple_of(2)
+}
+
 /// An append. Encoding: stream id (0 if standalone), sequence number, vote, previous entry, commit
 /// position, number of entries, and each entry's kind, position and payload.
 pub(crate) struct Append {
@@ -154,54 +168,68 @@ fn take_entry(input: &mut Decoder<'_>) -> Decoded<(Entry, u64)> {
     Ok((convert::entry(Record { id, kind, payload })?, id.index))
 }
 
-/// Encodes 0 and the match position, 1 and the conflicting entry, or 2 and a higher vote.
-pub(crate) fn encode_append_answer(result: &StreamAppendResult<C>) -> Bytes {
+/// Encodes 0 and the match position, 1 and the conflicting entry, or 2 and a higher vote. With
+/// `has_hint`, a conflict is 3, the entry, and a list of positions that describes the member's log.
+pub(crate) fn encode_append_answer(result: &AppendResult<C>, has_hint: bool) -> Bytes {
     encode_answer(|out| match result {
         Ok(matching) => {
             out.put_u8(0);
             out.put_log_id(log_id(matching.as_ref()));
         }
-        Err(StreamAppendError::Conflict(at)) => {
-            out.put_u8(1);
+        Err(AppendError::Conflict { log_id: at, hint }) => {
+            let hint = hint.as_ref().filter(|_| has_hint);
+            out.put_u8(if hint.is_some() { 3 } else { 1 });
             out.put_log_id(log_id(Some(at)));
+            if let Some(hint) = hint {
+                put_list(out, &hint.log_ids, |at, out| out.put_log_id(log_id(Some(at))));
+            }
         }
-        Err(StreamAppendError::HigherVote(vote)) => {
+        Err(AppendError::HigherVote(vote)) => {
             out.put_u8(2);
             put_vote(out, vote);
         }
     })
 }
 
-pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<StreamAppendResult<C>> {
+pub(crate) fn decode_append_answer(bytes: &Bytes) -> Decoded<AppendResult<C>> {
     decode_answer(bytes, |input| {
-        let wrong = input.error("an append response, 0 to 2");
-        let result = match input.u8()? {
+        let wrong = input.error("an append response, 0 to 3");
+        let position = |input: &mut Decoder<'_>| raft_log_id(input.log_id()?).ok_or(wrong);
+        Ok(match input.u8()? {
             0 => Ok(raft_log_id(input.log_id()?)),
-            1 => Err(StreamAppendError::Conflict(raft_log_id(input.log_id()?).ok_or(wrong)?)),
-            2 => Err(StreamAppendError::HigherVote(take_vote(input)?)),
+            1 => Err(AppendError::Conflict { log_id: position(input)?, hint: None }),
+            2 => Err(AppendError::HigherVote(take_vote(input)?)),
+            3 => {
+                let (log_id, count) = (position(input)?, input.count(HINT_POSITIONS_MAX, 2)?);
+                let positions = (0..count).map(|_| position(input)).collect::<Decoded<_>>()?;
+                Err(AppendError::Conflict { log_id, hint: Some(ConflictHint::new(positions)) })
+            }
             _ => return Err(wrong),
-        };
-        Ok(result)
+        })
     })
 }
 
 /// Whether an append response accepts the append's sender as leader.
 pub(crate) fn accepts_leader(answer: &Bytes) -> bool {
-    matches!(decode_append_answer(answer), Ok(Ok(_) | Err(StreamAppendError::Conflict(_))))
+    matches!(decode_append_answer(answer), Ok(Ok(_) | Err(AppendError::Conflict { .. })))
 }
 
 pub(crate) fn encode_vote_request(address: &Address, request: &VoteRequest<C>) -> Bytes {
     let mut out = address.start(32);
     put_vote(&mut out, &request.vote);
     out.put_log_id(log_id(request.last_log_id.as_ref()));
-    out.put_bool(request.leadership_transfer);
+    out.put_bool(request.leadership_transfer_from.is_some());
     out.into_bytes()
 }
 
-pub(crate) fn take_vote_request(mut input: Decoder<'_>) -> Decoded<VoteRequest<C>> {
+/// A request only says that it follows a leadership transfer. That is from the leader of the term
+/// before, which is the receiver's if its `own` vote is for that term.
+pub(crate) fn take_vote_request(mut input: Decoder<'_>, own: Vote) -> Decoded<VoteRequest<C>> {
     let vote = take_vote(&mut input)?;
     let mut request = VoteRequest::new(vote, raft_log_id(input.log_id()?));
-    request.leadership_transfer = input.bool()?;
+    let term = vote.leader_id.term.saturating_sub(1);
+    request.leadership_transfer_from =
+        input.bool()?.then(|| Vote::new_committed(term, own.leader_id.voted_for));
     input.finish()?;
     Ok(request)
 }

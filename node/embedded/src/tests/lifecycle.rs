@@ -242,7 +242,8 @@ fn the_pins_of_openraft_s_crates_match_openraft() {
     let manifest = |path| std::fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
     let (workspace, own) = (manifest("../../Cargo.toml"), manifest("Cargo.toml"));
     let wanted = &workspace["workspace"]["dependencies"]["openraft"]["version"];
-    for name in ["openraft-macros", "openraft-rt", "openraft-rt-tokio"] {
+    assert_eq!(&workspace["workspace"]["dependencies"]["openraft-rt-tokio"], wanted);
+    for name in ["openraft-macros", "openraft-rt"] {
         assert_eq!(&own["target"]["cfg(any())"]["dependencies"][name]["version"], wanted, "{name}");
     }
 }

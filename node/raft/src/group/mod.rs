@@ -408,8 +408,8 @@ impl RaftGroup {
         if status.role != RaftRole::Leader {
             return Err(NotLeader { leader: status.leader }.into());
         }
-        // OpenRaft does not check the target, and after a transfer to a dead node it refuses writes
-        // permanently.
+        // OpenRaft does not check the target. After a transfer to a dead node it refuses writes for
+        // the rest of the term, and `election_timer` lets no leader start the next.
         if !status.membership.is_voter(to) {
             return Err(ChangeError::Refused(format!("replica {to} is not a voter")));
         }
@@ -517,7 +517,7 @@ impl RaftGroup {
 
     /// Stops this replica. Proposals in flight complete as unknown.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.inner.raft.shutdown().await {
+        if let Err(error) = self.inner.raft.try_shutdown().await {
             tracing::warn!(group = %self.inner.group, %error, "raft group did not stop cleanly");
         }
     }

@@ -75,9 +75,8 @@ pub(super) async fn start<L: Log>(
     // leader serves reads from its lease. So the replica stays out of elections for one lease
     // period.
     let silence = log.vote().map(|_| settings.lease());
-    let raft_config =
-        config::openraft_config(format!("group {group}"), &settings, silence.is_none())
-            .map_err(|reason| StartError::Settings { group, reason })?;
+    let raft_config = config::openraft_config(format!("group {group}"), &settings)
+        .map_err(|reason| StartError::Settings { group, reason })?;
     let expelled = Expelled::of(&log, me).map_err(|error| storage_error(error.to_string()))?;
     let applied_log = log.clone();
     let (machine, progress, receiver) =
@@ -98,17 +97,17 @@ pub(super) async fn start<L: Log>(
         advertised: advertised.clone(),
         lease_acks: lease_acks.clone(),
         transfers: transfers.clone(),
-        log: Arc::new(log.clone()),
         timer: Arc::downgrade(&timer),
     };
     let raft = Raft::new(me.0, raft_config, links, Storage::new(log), machine)
         .await
         .map_err(|error| storage_error(error.to_string()))?;
     let (answers, queue) = mpsc::unbounded_channel();
-    let (ticks, parked) = (raft.clone(), timer.clone());
+    let (elections, parked) = (raft.clone(), timer.clone());
     let (beat, beats) = watch::channel(false);
+    timer.set_restarting(silence.is_some());
     timer.connect(move |duty| {
-        ticks.runtime_config().tick(duty == Duty::Elections);
+        elections.runtime_config().elect(duty == Duty::Elections);
         beat.send_replace(duty == Duty::Heartbeats);
     });
     let (reader, status) =
@@ -123,10 +122,10 @@ pub(super) async fn start<L: Log>(
     let (guard, space) = (guard.refusing(expelled), SpaceGuard::new(group, network.clone()));
     let inbound = Inbound::new(group, me, raft.clone(), inward, runtime.clone(), guard, space);
     if let Some(silence) = silence {
-        let raft = raft.clone();
+        let timer = timer.clone();
         runtime.spawn(async move {
             tokio::time::sleep(silence).await;
-            raft.runtime_config().elect(true);
+            timer.set_restarting(false);
         });
     }
     let inner = Inner {

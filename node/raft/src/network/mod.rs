@@ -5,14 +5,13 @@
 //! last acknowledged entry. OpenRaft's own deadlines are not used for appends: they are as short as
 //! a heartbeat interval, and a burst of data should not tear a stream down.
 
-pub(crate) mod match_point;
 pub(crate) mod send_snapshot;
 mod slow_member;
 
 use crate::adapter::SnapshotData;
 use crate::catch_up_rate::Pace;
 use crate::commit_notify::{CommitNotifier, CommitUpdates, Wanted};
-use crate::config::{C, Vote};
+use crate::config::{C, Snapshot, Vote};
 use crate::convert;
 use crate::election_timer::ElectionTimer;
 use crate::leader_lease::LeaseAcks;
@@ -29,14 +28,12 @@ use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use futures::future::{BoxFuture, OptionFuture};
 use futures::stream::{BoxStream, FuturesOrdered};
 use futures::{FutureExt, Stream, StreamExt};
-use match_point::{Guesses, LogEnd};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::storage::Snapshot;
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use std::future::Future;
 use std::sync::{Arc, Weak};
@@ -67,7 +64,6 @@ pub(crate) struct Links {
     pub(crate) advertised: CommitNotifier,
     pub(crate) lease_acks: LeaseAcks,
     pub(crate) transfers: Transfers,
-    pub(crate) log: Arc<dyn LogEnd>,
     /// Weak, because the timer refers to OpenRaft, which owns this.
     pub(crate) timer: Weak<ElectionTimer>,
 }
@@ -90,7 +86,6 @@ impl Links {
             away: None,
             lacks_room: false,
             responses: Arc::default(),
-            guesses: Guesses::new(self.log.clone()),
         }
     }
 }
@@ -130,7 +125,6 @@ pub(crate) struct Link {
     away: Option<Backoff>,
     /// The member refused that append for lack of disk space.
     lacks_room: bool,
-    guesses: Guesses,
     responses: Arc<parking_lot::Mutex<slow_member::Responses>>,
 }
 
@@ -154,11 +148,6 @@ fn is_no_room(error: &RpcError) -> bool {
 /// Whether an append was not taken, and the next one would fare no better.
 fn is_away(error: &RpcError) -> bool {
     matches!(error, RpcError::Unreachable(_)) || is_no_room(error)
-}
-
-/// Never 0, which is reserved for standalone appends.
-fn new_stream_id() -> u64 {
-    rand::random::<u64>() | 1
 }
 
 fn garbage(error: DecodeError) -> RPCError<C> {
@@ -248,7 +237,7 @@ impl Link {
 /// The size of an append, whether it was catch-up traffic, and its response.
 type Answered = (usize, bool, Result<Bytes, RpcError>);
 
-type AppendAnswer = Result<StreamAppendResult<C>, RPCError<C>>;
+type AppendAnswer = Result<AppendResult<C>, RPCError<C>>;
 
 /// One stream of appends.
 struct Pipeline<'s, S> {
@@ -321,7 +310,7 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
         Pipeline {
             link,
             input,
-            stream: new_stream_id(),
+            stream: wire::new_stream_id(),
             seq: 0,
             in_flight: FuturesOrdered::new(),
             bytes: 0,
@@ -362,25 +351,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
             Some(pace) => pace.new_entries(len),
             None => {}
         }
-    }
-
-    /// Tries to answer a request of OpenRaft's search without sending it: see `match_point`.
-    async fn answer_by_guess(&mut self, probe: &AppendEntriesRequest<C>) -> Option<AppendAnswer> {
-        let stall = Duration::from_millis(self.link.settings.append_stall_ms);
-        while let Some(guess) = self.link.guesses.next(probe).await {
-            let blank = guess.entries.last()?.log_id;
-            let (len, response) = self.link.append((new_stream_id(), 0), guess, stall);
-            self.bytes += len;
-            let response = response.await;
-            match self.settle((len, false, response)) {
-                Ok(Ok(Some(matching))) if matching == blank => {
-                    self.link.guesses.accepted(blank, Instant::now());
-                }
-                Ok(Ok(_) | Err(StreamAppendError::Conflict(_))) => {}
-                failure => return Some(failure),
-            }
-        }
-        self.link.guesses.answer(probe, Instant::now()).map(|end| Ok(Ok(Some(end))))
     }
 
     /// Ends a pause of the catch-up rate limit.
@@ -466,14 +436,6 @@ impl<'s, S: Stream<Item = AppendEntriesRequest<C>> + Unpin> Pipeline<'s, S> {
                 Some(()) = OptionFuture::from(update_due) => {}
                 request = self.input.next(), if has_window && !held => match request {
                     Some(request) => {
-                        // A guess would replace an open stream at the receiver, and a local
-                        // answer would overtake its responses.
-                        if self.seq == 0
-                            && self.link.guesses.applies_to(&request)
-                            && let Some(answer) = Box::pin(self.answer_by_guess(&request)).await
-                        {
-                            return Some(answer);
-                        }
                         if self.lacks_purged(&request) {
                             let reason = "the member is too far behind and will be sent a snapshot";
                             return Some(Err(RPCError::Network(NetworkError::from_string(reason))));
@@ -502,26 +464,21 @@ fn is_old(request: &AppendEntriesRequest<C>) -> bool {
 impl RaftNetworkV2<C> for Link {
     type SnapshotData = SnapshotData;
 
+    /// OpenRaft sends all appends through `stream_append`.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<C>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
+    ) -> AppendAnswer {
         let bytes = self.append_alone(rpc).await.map_err(rpc_error)?;
-        Ok(match wire::decode_append_answer(&bytes).map_err(garbage)? {
-            Ok(matching) if matching == last => AppendEntriesResponse::Success,
-            Ok(matching) => AppendEntriesResponse::PartialSuccess(matching),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        wire::decode_append_answer(&bytes).map_err(garbage)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, AppendAnswer>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
@@ -537,9 +494,6 @@ impl RaftNetworkV2<C> for Link {
             let answer = pipeline.next().await?;
             // Any failure ends the stream, because the later appends depend on the failed one.
             let goes_on = matches!(answer, Ok(Ok(_)));
-            if !goes_on {
-                pipeline.link.guesses.discard_proof();
-            }
             Some((answer, goes_on.then_some(pipeline)))
         });
         async move { Ok(answers.boxed()) }.boxed()
@@ -550,7 +504,8 @@ impl RaftNetworkV2<C> for Link {
         rpc: VoteRequest<C>,
         _option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        if let Some(timer) = self.timer.upgrade().filter(|_| !rpc.leadership_transfer) {
+        if let Some(timer) = self.timer.upgrade().filter(|_| rpc.leadership_transfer_from.is_none())
+        {
             timer.note_election(rpc.vote.leader_id.term, rand::random(), Instant::now());
         }
         let payload = wire::encode_vote_request(&self.address, &rpc);
@@ -571,7 +526,7 @@ impl RaftNetworkV2<C> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: Snapshot<openraft::alias::CommittedLeaderIdOf<C>, u64, Member, SnapshotData>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {

@@ -28,14 +28,14 @@ use flotilla_base::codec::Decoder;
 use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use futures::StreamExt;
+use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 /// Appends of one stream that may be queued for OpenRaft: enough for a sender's whole window.
 const APPENDS_WAITING_MAX: usize = 128;
@@ -177,11 +177,13 @@ impl Inbound {
                 return self.append(append, bytes, reply);
             }
             kinds::RAFT_VOTE | kinds::RAFT_PRE_VOTE => {
-                let request = take!(wire::take_vote_request(input));
-                if let Some(reason) = self.refusal(address.from, request.leadership_transfer) {
+                let own = raft.metrics().borrow_watched().vote;
+                let request = take!(wire::take_vote_request(input, own));
+                let is_transfer = request.leadership_transfer_from.is_some();
+                if let Some(reason) = self.refusal(address.from, is_transfer) {
                     return Err((reply, reason.to_owned()));
                 }
-                if kind == kinds::RAFT_VOTE && !request.leadership_transfer {
+                if kind == kinds::RAFT_VOTE && !is_transfer {
                     let term = request.vote.leader_id.term;
                     self.guard.timer.note_election(term, rand::random(), Instant::now());
                 }
@@ -289,29 +291,25 @@ impl Inbound {
     fn append_alone(&self, request: AppendEntriesRequest<C>, reply: ReplyTo) {
         let raft = self.raft.clone();
         self.runtime.spawn(async move {
-            let last = request.entries.last().map(|e| e.log_id).or(request.prev_log_id);
-            let prev = request.prev_log_id;
-            let response = raft.append_entries(request).await;
-            reply.send(match response {
-                Ok(response) => {
-                    let result = response.into_stream_result(prev, last);
-                    Ok(wire::encode_append_answer(&result))
-                }
-                Err(error) => Err(refused(error)),
-            });
+            let response = raft.append_entries(request).await.map_err(refused);
+            reply.send(response.map(|result| wire::encode_append_answer(&result, false)));
         });
     }
 
     fn open_stream(&self, term: u64, id: u64) -> AppendStream {
         let (queue, waiting) = mpsc::channel(APPENDS_WAITING_MAX);
-        self.runtime.spawn(run_stream(self.raft.clone(), waiting));
+        self.runtime.spawn(run_stream(self.raft.clone(), id, waiting));
         AppendStream { term, id, next: 0, queue }
     }
 }
 
 /// Feeds a stream to OpenRaft and sends its responses, in order. The first refusal ends the stream:
 /// OpenRaft gets no more appends, and the pending ones are reported as dropped.
-async fn run_stream(raft: Raft, waiting: mpsc::Receiver<(AppendEntriesRequest<C>, ReplyTo)>) {
+async fn run_stream(
+    raft: Raft,
+    id: u64,
+    waiting: mpsc::Receiver<(AppendEntriesRequest<C>, ReplyTo)>,
+) {
     let replies: Arc<Mutex<VecDeque<ReplyTo>>> = Arc::default();
     let taken = replies.clone();
     let input = futures::stream::unfold((waiting, taken), |(mut waiting, taken)| async move {
@@ -319,14 +317,13 @@ async fn run_stream(raft: Raft, waiting: mpsc::Receiver<(AppendEntriesRequest<C>
         taken.lock().push_back(reply);
         Some((request, (waiting, taken)))
     });
-    // Even after a refusal, OpenRaft would wait for input for as long as the sender exists.
-    let (_running, ended) = oneshot::channel::<Infallible>();
-    let input = input.take_until(ended);
     let mut answers = std::pin::pin!(raft.stream_append(input));
     while let Some(answer) = answers.next().await {
         let Some(reply) = replies.lock().pop_front() else { return };
         match answer {
-            Ok(result) => reply.send(Ok(wire::encode_append_answer(&result))),
+            Ok(result) => {
+                reply.send(Ok(wire::encode_append_answer(&result, wire::takes_hints(id))))
+            }
             Err(fatal) => reply.send(Err(refused(fatal))),
         }
     }

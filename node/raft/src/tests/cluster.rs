@@ -226,9 +226,9 @@ async fn a_new_leader_does_not_search_the_log_for_members_that_are_near_its_end(
     assert_eq!(cluster.status(old).leader, Some((target, member(target))));
     until("the target leads", || cluster.status(target).ready()).await;
     cluster.settle(target, &all).await;
-    // The log has 3 MB, and the lagging member needs only the second guess.
+    // The log has 3 MB, and the lagging member's conflict hint names the ten entries that it lacks.
     let sent = cluster.net.data_bytes() - before;
-    assert!(sent < 100_000, "{sent} bytes were sent");
+    assert!(sent < 20 * payload(0).len(), "{sent} bytes were sent");
     cluster.write(target, 6010..6020).await;
     cluster.settle(target, &all).await;
     let wanted: Vec<Bytes> = (0..6020).map(payload).collect();

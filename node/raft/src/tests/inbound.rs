@@ -2,11 +2,12 @@
 
 use super::harness::{Cluster, GROUP, id, until};
 use crate::config::Vote;
+use crate::convert;
 use crate::wire::{self, Address, Append};
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused, kinds};
-use flotilla_topology::ids::ReplicaId;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError};
+use flotilla_topology::ids::{LogId, ReplicaId};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -33,9 +34,19 @@ fn send(
     (from, term): (ReplicaId, u64),
     (stream, seq): (u64, u64),
 ) -> PendingReply {
-    let vote = Vote::new_committed(term, from.0);
+    send_after(cluster, to, (from, term), (stream, seq), LogId::default())
+}
+
+fn send_after(
+    cluster: &Cluster,
+    to: ReplicaId,
+    (from, term): (ReplicaId, u64),
+    (stream, seq): (u64, u64),
+    previous: LogId,
+) -> PendingReply {
+    let (vote, prev_log_id) = (Vote::new_committed(term, from.0), convert::raft_log_id(previous));
     let request =
-        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     let address = Address { group: GROUP, to, from };
     let (reply, receiver) = ReplyTo::local();
     let payload = Append { stream, seq, request }.encode(&address);
@@ -67,11 +78,23 @@ async fn a_former_leader_hears_of_the_newer_one_by_its_stream() {
     for stream in 2..5 {
         let receiver = response(send(&cluster, alone, former, (stream, 0))).await.unwrap();
         let answer = wire::decode_append_answer(&receiver).unwrap();
-        let Err(StreamAppendError::HigherVote(vote)) = answer else { panic!("{answer:?}") };
+        let Err(AppendError::HigherVote(vote)) = answer else { panic!("{answer:?}") };
         assert_eq!(vote, Vote::new_committed(newer.1, newer.0.0));
         assert!(response(send(&cluster, alone, former, (stream, 1))).await.is_err());
     }
     response(send(&cluster, alone, newer, (1, 1))).await.expect("the newer one's stream goes on");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_of_an_earlier_release_gets_no_conflict_hint() {
+    let (cluster, alone, term) = alone().await;
+    let (leader, missing) = ((id(9), term + 1), LogId { term, index: 1000 });
+    for (stream, has_hint) in [(0, false), (7, false), (wire::new_stream_id(), true)] {
+        let answer = response(send_after(&cluster, alone, leader, (stream, 0), missing)).await;
+        let answer = wire::decode_append_answer(&answer.unwrap()).unwrap();
+        let Err(AppendError::Conflict { hint, .. }) = answer else { panic!("{answer:?}") };
+        assert_eq!(hint.is_some(), has_hint, "stream {stream}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

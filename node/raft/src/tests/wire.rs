@@ -9,7 +9,7 @@ use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_net::transport::kinds;
 use flotilla_topology::ids::{GroupId, LogId, ReplicaId};
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, ConflictHint, TransferLeaderError,
     TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use proptest::prelude::*;
@@ -96,7 +96,7 @@ fn accepts(kind: u16, bytes: &Bytes) -> bool {
     }
     match kind {
         kinds::RAFT_APPEND => Append::take(input).is_ok(),
-        kinds::RAFT_VOTE => wire::take_vote_request(input).is_ok(),
+        kinds::RAFT_VOTE => wire::take_vote_request(input, vote()).is_ok(),
         kinds::TRANSFER_LEADER => wire::take_transfer(input).is_ok(),
         kind => SnapshotPart::take(kind, input).is_ok(),
     }
@@ -179,16 +179,46 @@ fn a_damaged_chunk_is_refused() {
     }
 }
 
+fn conflict(hint: Option<&[LogId]>) -> AppendResult<C> {
+    let position = |at: &LogId| convert::raft_log_id(*at).unwrap();
+    let hint = hint.map(|positions| ConflictHint::new(positions.iter().map(position).collect()));
+    Err(AppendError::Conflict { log_id: position(&at(3, 5)), hint })
+}
+
+#[test]
+fn conflicts_have_golden_bytes() {
+    let hinted = conflict(Some(&[at(1, 2), at(2, 4)]));
+    assert_eq!(wire::encode_append_answer(&hinted, false), b"\x01\x01\x03\x05"[..]);
+    assert_eq!(
+        wire::encode_append_answer(&hinted, true),
+        b"\x01\x03\x03\x05\x02\x01\x02\x02\x04"[..]
+    );
+}
+
+#[test]
+fn a_transfer_overrides_only_the_lease_of_the_term_before() {
+    for (term, is_own) in [(8, true), (7, false), (9, false)] {
+        let mut request = VoteRequest::new(Vote::new(term, 3), None);
+        request.leadership_transfer_from = Some(Vote::new_committed(term - 1, 1));
+        let bytes = wire::encode_vote_request(&ADDRESS, &request);
+        let mut input = Decoder::shared(&bytes);
+        Address::take(&mut input).unwrap();
+        let from = wire::take_vote_request(input, vote()).unwrap().leadership_transfer_from;
+        assert_eq!(from.map(|from| from == vote()), Some(is_own));
+    }
+}
+
 #[test]
 fn responses_round_trip() {
-    let results: [StreamAppendResult<C>; 4] = [
+    let results: [AppendResult<C>; 5] = [
         Ok(None),
         Ok(convert::raft_log_id(at(3, 4))),
-        Err(StreamAppendError::Conflict(convert::raft_log_id(at(3, 1)).unwrap())),
-        Err(StreamAppendError::HigherVote(vote())),
+        conflict(None),
+        conflict(Some(&[at(2, 1)])),
+        Err(AppendError::HigherVote(vote())),
     ];
     for result in results {
-        let bytes = wire::encode_append_answer(&result);
+        let bytes = wire::encode_append_answer(&result, true);
         assert_eq!(wire::decode_append_answer(&bytes).unwrap(), result);
         assert!(wire::decode_append_answer(&bytes.slice(..bytes.len() - 1)).is_err());
     }
