@@ -1,4 +1,4 @@
-//! Recompiles three files of Lua with changes for which it has no build option.
+//! Recompiles some files of Lua with changes for which it has no build option.
 //!
 //! The linker gets these objects before the library that `mlua-sys` builds from the same sources.
 //! They define every symbol of the originals, so it never loads those.
@@ -9,7 +9,7 @@ use std::process::Command;
 use std::{env, fs};
 
 /// A file, a text in it, how often the text occurs, and its replacement.
-const CHANGES: [(&str, &str, usize, &str); 3] = [
+const CHANGES: &[(&str, &str, usize, &str)] = &[
     // Hash every byte. With a sample, similar long strings all collide.
     ("lstring.c", "(l>>5)+1", 1, "1"),
     // A script has 8,000 stack slots in Redis. The rest is for the sandbox.
@@ -22,6 +22,27 @@ const CHANGES: [(&str, &str, usize, &str); 3] = [
         "extern void flotilla_lua_heap_grows(size_t bytes);
          if (nsize > osize) flotilla_lua_heap_grows(g->totalbytes + (nsize - osize));
          block = (*g->frealloc)(g->ud, block, osize, nsize);",
+    ),
+    // CVE-2025-49844: the collector could free a chunk's name while the chunk is parsed.
+    (
+        "lparser.c",
+        "luaX_setinput(L, &lexstate, z, luaS_new(L, name));",
+        1,
+        "setsvalue2s(L, L->top, luaS_new(L, name));
+         incr_top(L);
+         luaX_setinput(L, &lexstate, z, rawtsvalue(L->top - 1));",
+    ),
+    ("lparser.c", "return funcstate.f;", 1, "L->top--; return funcstate.f;"),
+    // CVE-2025-46817: signed overflows in `unpack`, and in the lookup of the lowest index.
+    ("lbaselib.c", "n = e - i + 1;", 1, "n = (unsigned)e - (unsigned)i < INT_MAX ? e - i + 1 : 0;"),
+    ("lbaselib.c", "while (i++ < e)", 1, "while (i < e && (i++, 1))"),
+    ("ltable.c", "cast(unsigned int, key-1)", 1, "cast(unsigned int, key) - 1"),
+    // CVE-2025-46819: the length of a long string's delimiter could overflow.
+    (
+        "llex.c",
+        "count++;",
+        1,
+        "if (++count > MAX_INT / 4) luaX_lexerror(ls, \"invalid long string delimiter\", 0);",
     ),
 ];
 
@@ -37,12 +58,16 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var_os("OUT_DIR").ok_or("OUT_DIR is not set")?);
     let sources = find_sources(&out.join(PROBE))?;
     let mut build = cc::Build::new();
-    for (name, old, count, new) in CHANGES {
-        let text = fs::read_to_string(sources.join(name))?;
-        if text.matches(old).count() != count {
-            return Err(format!("Lua's {name} does not contain `{old}` {count} times").into());
+    for changes in CHANGES.chunk_by(|a, b| a.0 == b.0) {
+        let name = changes[0].0;
+        let mut text = fs::read_to_string(sources.join(name))?;
+        for (_, old, count, new) in changes {
+            if text.matches(old).count() != *count {
+                return Err(format!("Lua's {name} does not contain `{old}` {count} times").into());
+            }
+            text = text.replace(old, new);
         }
-        fs::write(out.join(name), text.replace(old, new))?;
+        fs::write(out.join(name), text)?;
         build.file(out.join(name));
     }
     if env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_some() {

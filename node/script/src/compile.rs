@@ -45,8 +45,7 @@ impl Compiler {
                 let piece = pieces.next().filter(|_| budget.check().is_ok());
                 piece.map(|piece| lua.create_string(piece)).transpose()
             })?;
-            // As an argument the name stays on the stack. Lua 5.1 does not protect it from the
-            // collector otherwise, so it must not contain a NUL, which would make another string.
+            // A NUL would cut the name short.
             self.load.call((reader, name.replace('\0', " ")))
         })?;
         budget.check()?;

@@ -1,5 +1,6 @@
 //! Tests of the sandbox, with a host that keeps a few strings.
 
+mod advisories;
 mod api;
 mod compatibility;
 mod limits;
