@@ -32,7 +32,7 @@ impl Apis {
         let asked = nodes.map(|node| async move {
             let answer = flotilla_net::http_client::get(&node.at.http, "/addresses", ASK_MAX).await;
             let addresses: Value = serde_json::from_slice(&answer.ok()?.body).ok()?;
-            Some((node.name.clone(), addresses["api"].as_str()?.to_owned()))
+            Some((node.name.clone(), super::bind::local(addresses["api"].as_str()?)))
         });
         let found = futures::future::join_all(asked).await;
         self.0.lock().extend(found.into_iter().flatten());

@@ -308,6 +308,9 @@ impl Writer<'_> {
         if options.api {
             super::apis::configure(&mut config, node);
         }
+        if options.is_open {
+            super::bind::open_node(&mut config, &node.at);
+        }
         if let Some(address) = node.sentinel {
             config["sentinel_port"] = json!(address.port());
             config["sentinel_replica_port"] = json!(node.replica_port);
@@ -347,6 +350,9 @@ impl Writer<'_> {
                 "replicas": self.layout.options.replicas(cluster.nodes.len()),
             },
         });
+        if self.layout.options.is_open {
+            super::bind::open(&mut config["listen"]["http"]);
+        }
         // Another program may be of a release that refuses the key.
         if self.layout.program.is_none() {
             config["http_hosts"] = json!(["localhost"]);

@@ -106,6 +106,8 @@ pub struct ClusterOptions {
     pub forwarding: bool,
     /// Whether the cluster ports redirect clients to a namespace's home.
     pub cluster_follows_home: bool,
+    /// Whether other machines reach the clients' ports and the dashboards: see `bind`.
+    pub is_open: bool,
 }
 
 impl ClusterOptions {

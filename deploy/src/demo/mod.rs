@@ -4,6 +4,7 @@
 
 mod added;
 mod apis;
+mod bind;
 pub mod control;
 pub mod files;
 pub mod fleet;
@@ -31,6 +32,7 @@ use load::Load;
 use run::Demo;
 use screen::Screen;
 use std::io::BufRead;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -87,6 +89,10 @@ pub struct DemoArgs {
     /// First port; each datacenter uses the next 100 ports.
     #[arg(long, default_value_t = 7000)]
     port: u16,
+    /// With 0.0.0.0, other machines reach the clients' ports and the dashboards, without a password.
+    /// Use it in a container.
+    #[arg(long, value_name = "IP", default_value = "127.0.0.1", value_parser = bind::parse)]
+    bind: IpAddr,
     /// Directory for configuration, certificates, logs and data. A later run reuses the data, and
     /// regenerates everything else. Default: a temporary directory, deleted on exit.
     #[arg(long)]
@@ -159,6 +165,7 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         options: ClusterOptions {
             replace_after,
             api: true,
+            is_open: args.bind.is_unspecified(),
             sentinel: !args.no_sentinel,
             forwarding: true,
             cluster_follows_home: args.cluster_follows_home,
@@ -167,6 +174,9 @@ pub fn run(args: DemoArgs) -> anyhow::Result<ExitCode> {
         },
         ..DemoSpec::default()
     })?;
+    if layout.options.is_open {
+        eprintln!("{}", bind::WARNING);
+    }
     let result = serve::block_on(serve_demo(&args, layout, &place));
     place.clean(result.is_ok());
     result

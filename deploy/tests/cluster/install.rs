@@ -2,6 +2,7 @@
 
 mod configuration;
 mod day;
+mod demo_bind;
 mod demo_load;
 mod demo_sentinel;
 mod hangup;
