@@ -29,6 +29,11 @@ TEST := cargo test $(CHECKED) --workspace --no-fail-fast
 # These tests schedule themselves: see deploy/tests/cluster/harness/machine.rs.
 END_TO_END = $(TEST) --test cluster -- --test-threads 256 $(TEST_ARGS)
 TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main.rs $(crate)/tests/*.rs))
+# The unit tests of these crates run briefly, and would take minutes to optimise. .ci/quick does the same.
+UNOPTIMISED := flotilla-node flotilla-pd
+# The dev-dependencies of `flotilla` select the features of the whole workspace.
+unoptimised_tests = cargo test $(CHECKED) -p $(1) -p flotilla --lib --config profile.dev.package.$(1).opt-level=0
+OTHER_UNITS = $(TEST) $(addprefix --exclude ,$(UNOPTIMISED)) --lib --bins
 TEST_PROGRAMS := $(basename $(notdir $(patsubst %/main.rs,%,$(filter-out node/src/% deploy/src/%,$(TEST_ROOTS)))))
 # Slow tests whose names contain one of these run against the packaged binary: they measure time,
 # install it on other hosts, or take it through a whole day.
@@ -99,14 +104,18 @@ package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 
 test: setup-test check build-checked ## checks formatting and lints, and runs all but the slow tests
 	.ci/released-paths '$(CARGO_TARGET_DIR)/debug'
-	$(TEST) --no-run
+	$(TEST) --test '*' --examples --no-run
+	$(OTHER_UNITS) --no-run
+	$(foreach crate,$(UNOPTIMISED),$(call unoptimised_tests,$(crate)) --no-run &&) true
 	@$(MAKE) --no-print-directory --jobs 2 test-units test-sources
 	@rm -f '$(CARGO_TARGET_DIR)/tmp/test-times.tsv'
 	$(END_TO_END)
 
 test-units:
-	MAKEFLAGS= $(TEST) --lib --bins $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
-	MAKEFLAGS= $(TEST) --doc
+	MAKEFLAGS= $(OTHER_UNITS)
+	$(foreach crate,$(UNOPTIMISED),MAKEFLAGS= $(call unoptimised_tests,$(crate)) &&) true
+	MAKEFLAGS= $(TEST) $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
+	MAKEFLAGS= cargo test $(CHECKED) -p flotilla-embedded -p flotilla --doc
 
 # These checks use one core each, and fit into the time in which the unit tests wait.
 test-sources: lint-sources

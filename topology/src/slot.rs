@@ -23,11 +23,13 @@ impl Slot {
     /// The slot of a key. Only what stands between the first `{` and the next `}` counts, if that
     /// is not empty, so that keys with one hash tag share a slot. For a key of a namespace use
     /// [`Routing::slot`](crate::routing::Routing::slot), because it may be routed by prefix.
+    #[inline]
     pub fn of(key: &[u8]) -> Slot {
         Slot(crc16(hash_tag(key)) % SLOT_COUNT)
     }
 }
 
+#[inline]
 fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
     match key[open + 1..].iter().position(|&b| b == b'}') {
@@ -126,6 +128,7 @@ static CRC16_SLICES: [[u16; 256]; 4] = {
     tables
 };
 
+#[inline]
 fn crc16(bytes: &[u8]) -> u16 {
     let of = |byte: u8, zeros: usize| CRC16_SLICES[zeros][usize::from(byte)];
     let (words, rest) = bytes.as_chunks();

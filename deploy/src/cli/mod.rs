@@ -41,7 +41,10 @@ Exit codes: 0 success, or the answer is yes; 1 failure, or the answer is no; 2 u
 impl Cli {
     /// Parses the arguments of this process. Prints help or a usage error and exits if need be.
     pub fn from_arguments() -> Cli {
-        let matches = help::grouped(lenient::everywhere(Cli::command())).get_matches();
+        let command = || lenient::everywhere(Cli::command());
+        // Formatting the help of all commands takes longer than most of them.
+        let with_help = |_| help::grouped(command()).get_matches();
+        let matches = command().try_get_matches().unwrap_or_else(with_help);
         Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 }

@@ -206,13 +206,17 @@ impl Pass {
     ) -> Result<Vec<(Slot, SlotVerdict)>, String> {
         self.ready = now + took * (PACE - 1);
         let slots = request.cells.slots;
-        let mut decided = Vec::new();
+        let (mut decided, mut last_samples) = (Vec::new(), None);
         for slot in (slots.first.0..=slots.last.0).map(Slot) {
             if !request.fresh && self.open.get(&slot).is_none_or(|o| o.level != request.level) {
                 continue;
             }
             let sides = self.sides(slot, pair)?;
-            if let Some(reason) = sides.unfit() {
+            // Thousands of slots share their samples.
+            let samples = Some([sides.ours.1, sides.theirs.1].map(std::ptr::from_ref));
+            if std::mem::replace(&mut last_samples, samples) != samples
+                && let Some(reason) = sides.unfit()
+            {
                 return Err(reason);
             }
             let mut open = self.open.remove(&slot).unwrap_or_else(|| PendingSlot::new(0, now));

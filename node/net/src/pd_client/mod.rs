@@ -333,7 +333,7 @@ impl Core {
             call.checkpoints = self.checkpoints.lock().clone();
             call.load = self.load.lock().take();
         }
-        let payload = serde_json::to_vec(&call)
+        let payload = encode_call(&call)
             .map_err(|error| PdError::Refused(format!("cannot encode the request: {error}")))?;
         let payload = Bytes::from(payload);
         let end = Instant::now() + deadline;
@@ -378,7 +378,7 @@ impl Core {
     ) -> Try {
         let addr = client.addr();
         match client.call(class, kinds::PD_CALL, payload, deadline).await {
-            Ok(answer) => match serde_json::from_slice(&answer) {
+            Ok(answer) => match decode_response(&answer) {
                 Ok(Response { answer: PdResponse::NotLeader { leader }, .. }) => {
                     let why = match &leader {
                         Some(leader) => format!("{addr} redirects to {leader}"),
@@ -555,6 +555,17 @@ fn report_outdated(map: &ClusterMap, known: &ClusterMap) {
 /// drop the newer groups.
 fn lacks_groups(map: &ClusterMap, known: &ClusterMap) -> bool {
     map.next_group != GroupId(0) && map.next_group < known.next_group
+}
+
+// An `async fn` is compiled in each crate that calls it, and would take the JSON code along.
+#[inline(never)]
+fn encode_call(call: &Call<&PdRequest>) -> serde_json::Result<Vec<u8>> {
+    serde_json::to_vec(call)
+}
+
+#[inline(never)]
+fn decode_response(answer: &[u8]) -> serde_json::Result<Response> {
+    serde_json::from_slice(answer)
 }
 
 /// Reads a map file that a [`PdClient`] has saved.

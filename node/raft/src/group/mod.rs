@@ -7,7 +7,7 @@ use crate::config::{Answer, AnswerSender, C, Payload};
 use crate::election_timer::ElectionTimer;
 use crate::follower_lease::Grants;
 use crate::leader_lease::{LEASE, Moment, with_drift};
-use crate::log::Log;
+use crate::log::{AnyLog, Log};
 use crate::machine::StateMachine;
 use crate::parking::{Parked, Parking};
 use crate::peer::{Network, Peer};
@@ -85,10 +85,8 @@ impl RaftGroup {
         log: L,
         machine: Box<dyn StateMachine>,
     ) -> Result<(RaftGroup, Completions), StartError> {
-        let runtime = start.runtime.clone();
         let group = start.group;
-        // OpenRaft spawns its tasks on the current runtime, so start it on the Raft runtime.
-        let started = runtime.spawn(start::start(start, log, machine)).await;
+        let started = start::spawn(start, AnyLog::new(log), machine).await;
         started.map_err(|error| StartError::Storage { group, reason: error.to_string() })?
     }
 

@@ -8,7 +8,7 @@ use crate::election_timer::{Duty, ElectionTimer};
 use crate::follower_lease::Grants;
 use crate::force::Expelled;
 use crate::leader_lease::LeaseAcks;
-use crate::log::Log;
+use crate::log::{AnyLog, Log};
 use crate::machine::StateMachine;
 use crate::network::Links;
 use crate::parking::Parking;
@@ -26,6 +26,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 /// A replica cannot be started.
 #[derive(Debug, thiserror::Error)]
@@ -63,12 +64,20 @@ pub struct Start {
     pub runtime: Handle,
 }
 
-/// Implements [`RaftGroup::start`]. Must run on the Raft runtime.
-pub(super) async fn start<L: Log>(
+type Started = Result<(RaftGroup, Completions), StartError>;
+
+/// Implements [`RaftGroup::start`]. OpenRaft spawns its tasks on the current runtime, so this starts
+/// it on the Raft runtime.
+#[inline(never)]
+pub(super) fn spawn(
     start: Start,
-    log: L,
+    log: AnyLog,
     machine: Box<dyn StateMachine>,
-) -> Result<(RaftGroup, Completions), StartError> {
+) -> JoinHandle<Started> {
+    start.runtime.clone().spawn(run(start, log, machine))
+}
+
+async fn run(start: Start, log: AnyLog, machine: Box<dyn StateMachine>) -> Started {
     let Start { group, me, settings, network, runtime } = start;
     let storage_error = |reason: String| StartError::Storage { group, reason };
     // A replica with a stored vote may have acknowledged a leader just before the restart, and that

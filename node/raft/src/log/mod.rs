@@ -16,6 +16,7 @@
 //! What an entry means and when to purge are decided by the Raft and group layers.
 
 mod check;
+mod erased;
 mod files;
 mod format;
 mod group;
@@ -31,6 +32,7 @@ mod writer;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use erased::AnyLog;
 pub use group::GroupLog;
 pub use mark::FilePosition;
 pub use memory::{MEMORY_LOG_BYTES_MAX, MemoryLog};
