@@ -98,6 +98,7 @@ quick: setup-test rocksdb-$(ROCKSDB) sources ## edit loop: runs the tests whose 
 
 package: rocksdb-source sources ## builds a tarball and a .deb in dist/
 	@command -v dpkg-shlibdeps >/dev/null || .ci/setup dpkg-dev
+	@command -v python3 >/dev/null || .ci/setup python3
 	cargo build $(RELEASE) $(PACKAGED)
 	@rm -f dist/flotilla*.tar.gz dist/flotilla*.deb
 	@.ci/package $(BINARY) dist

@@ -5,5 +5,6 @@ mod configuration;
 mod http_api;
 mod layers;
 mod manual;
+mod notices;
 mod settings;
 mod sources;

@@ -1,0 +1,16 @@
+name: Tools
+description: Provides the tested Rust, micromamba, a browser and disk space.
+
+runs:
+  using: composite
+  steps:
+    - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      shell: bash
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+    # Ubuntu's Chromium is a snap.
+    - run: echo "FLOTILLA_CHROMIUM=$(command -v google-chrome)" >>"$GITHUB_ENV"
+      shell: bash
+    - run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
+      shell: bash
