@@ -16,7 +16,8 @@
 //!
 //! A one-way cut stops only the data in that direction. A real network would also lose the
 //! acknowledgements for the other direction, whose sender would stall after one window of data; a
-//! relay that terminates TCP cannot reproduce that.
+//! relay that terminates TCP cannot reproduce that. Nor does TCP's congestion control see loss, and
+//! the kernel accepts a connection before the relay has forwarded it.
 //!
 //! Routing and process management are elsewhere: in the demo and in `process`.
 

@@ -5,6 +5,10 @@
 //! that needs no lost region, such as a failover, and garbage collection gets to finish. Then the
 //! regions return in any order, whole or empty, and the operator follows all remedies.
 //!
+//! For that collection the clients pause for up to 15 s, until `flotilla census` finds no garbage in
+//! the regions that no peer holds back. Repairs, tools, splits, approved stops, dropped namespaces,
+//! fences and forced failovers start from healthy regions.
+//!
 //! An episode destroys at most one copy. If it has several faults, `--wait-regions 1` promises
 //! nothing, so a cut-off file suffices for its writes. If it has also destroyed a copy, status may
 //! advise `--force`.

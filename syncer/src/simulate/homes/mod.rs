@@ -15,6 +15,10 @@
 //! * `last_copy_survives`: during its failback a cluster keeps every write that its peers have too.
 //! * `changes_are_listed`: a full sync of the changed keys leaves out no row that differs.
 //! * `stuck`, `converge`: in the end one home is open, and all clusters show the same data.
+//!
+//! A key is exempt from `equals_model` if a fenced home changed an expiry that passed in the others,
+//! or if a fence or a failback interrupted a full sync that had delivered a part of its last writes.
+//! Repairs drop rows also during a fence, or just after a split.
 
 mod accidents;
 mod repairs;
