@@ -5,9 +5,16 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 
-export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla/target
+CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/flotilla
+export CARGO_TARGET_DIR ?= $(CACHE)/target
 # jemalloc refuses to start with larger pages than it was built for, and arm64 has up to 64 KiB.
 export AARCH64_UNKNOWN_LINUX_GNU_JEMALLOC_SYS_WITH_LG_PAGE ?= 16
+# Debian keeps HAProxy and others outside an ordinary user's PATH.
+export PATH := $(PATH):/usr/sbin
+# Later compilers add warnings, so they are errors only with the tested one.
+RUST_TESTED := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+DENY = $(if $(filter $(RUST_TESTED).%,$(shell rustc --version)),-D warnings,$(warning \
+	warnings are errors only with Rust $(RUST_TESTED)))
 # Where the checked build and the one for measuring get RocksDB: prebuilt or source.
 ROCKSDB ?= prebuilt
 # The checked build: optimised only on the data path, with debug assertions and overflow checks.
@@ -55,7 +62,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-slow test-packaged test-install bench bench-packaged chaos hunt drill split join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-dependencies test-stock test-slow test-packaged test-install bench bench-packaged chaos hunt drill split join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -91,7 +98,7 @@ demo: build-checked ## runs two datacenters on this machine, with clients, live 
 	@$(CHECKED_BINARY) demo --load $(DEMO_ARGS)
 
 check: rocksdb-$(ROCKSDB) sources ## edit loop: clippy
-	cargo clippy $(CHECKED) --workspace --all-targets -- -D warnings
+	cargo clippy $(CHECKED) --workspace --all-targets -- $(DENY)
 
 quick: setup-test rocksdb-$(ROCKSDB) sources ## edit loop: runs the tests whose names contain T; P=node/eval selects a crate
 	@.ci/quick '$(T)' '$(P)' $(CHECKED)
@@ -122,11 +129,21 @@ test-units:
 test-sources: lint-sources
 	nice python3 deploy/tests/playbooks/limits.py
 
-test-extra: test-rustdoc test-slow test-packaged test-install ## runs all slow checks
-	cargo clippy $(CHECKED) $(PACKAGED) -- -D warnings
+test-extra: test-rustdoc test-dependencies test-slow test-packaged test-install test-stock ## runs all slow checks
+	cargo clippy $(CHECKED) $(PACKAGED) -- $(DENY)
 
 test-rustdoc: rocksdb-$(ROCKSDB) sources ## checks the links in the API documentation
-	RUSTDOCFLAGS="-D warnings" cargo doc $(CHECKED) --workspace --no-deps
+	RUSTDOCFLAGS="$(DENY)" cargo doc $(CHECKED) --workspace --no-deps
+
+test-dependencies: ## checks the crates' licences, bans and sources, and the hosted CI workflow
+	@.ci/setup-conda cargo-deny cargo-deny 0.19.0
+	@.ci/setup-conda actionlint actionlint 1.7.12
+	'$(CACHE)/cargo-deny/bin/cargo-deny' --locked check licenses bans sources
+	'$(CACHE)/actionlint/bin/actionlint' .github/workflows/*.yml
+
+test-stock: ## runs `make demo` and `make test` on new Debian 12 and 13 systems (root)
+	.ci/test-stock bookworm
+	.ci/test-stock trixie
 
 test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
 	@./.ci/setup-redis8

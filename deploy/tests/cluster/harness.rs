@@ -44,7 +44,7 @@ pub use files::{bytes_in, cache_dir, cached, copy, libraries, path};
 pub use homes::{TAKEOVER, await_protection, failover_status, home_epoch};
 pub use http::{http_get, http_get_within, http_json, metric};
 pub use load::{Load, Rounds};
-pub use machine::{alone, busy, free_ports, light};
+pub use machine::{alone, busy, free_ports, light, skip};
 pub use model::Model;
 pub use node::Node;
 pub use process::{Process, peak_mib, proc_number, runs, signal};

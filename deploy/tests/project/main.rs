@@ -7,4 +7,5 @@ mod layers;
 mod manual;
 mod notices;
 mod settings;
+mod setup;
 mod sources;

@@ -84,7 +84,7 @@ impl Names {
             return;
         }
         let take_one = |room: usize| room.checked_sub(1);
-        if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take_one).is_err() {
+        if self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take_one).is_err() {
             self.room.fetch_add(self.entries.len() - 1, Ordering::Relaxed);
             self.entries.clear();
             self.phase = Phase::Overflowed;

@@ -68,7 +68,7 @@ impl Budget {
 
     fn take(&self, bytes: usize, ceiling: usize) -> bool {
         let add = |used: usize| Some(used + bytes).filter(|used| *used <= ceiling);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     /// Completes when the caller, whose client has just stopped reading replies, is to disconnect

@@ -44,7 +44,9 @@ fn a_home_whose_disk_hangs_gives_way() {
     let _machine = busy();
     let (demo, dir) = (automatic(&["--witness"]), tempfile::tempdir().unwrap());
     demo.redis("east", 0).call(&["SET", "k", "kept"]);
-    let disk = Trace::hang(demo.pid("east-n1"), dir.path().join("trace"));
+    let Some(disk) = Trace::hang(demo.pid("east-n1"), dir.path().join("trace")) else {
+        return demo.stop();
+    };
     demo.redis("west", 0).becomes(&["SET", "open", "now"], "OK");
     assert_eq!(demo.redis("west", 0).call(&["GET", "k"]), "kept");
     drop(disk);

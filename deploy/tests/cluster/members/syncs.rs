@@ -1,11 +1,12 @@
 //! A lone write is acknowledged only after at least two nodes have synced it.
 
-use crate::harness::{Demo, alone, eventually};
+use crate::harness::{Demo, alone, eventually, skip};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Traces the syncs of one process.
+/// Traces the syncs of one process. The constructors return `None`, and say that the test is skipped,
+/// if the kernel forbids that, as Yama does for an ordinary user.
 pub struct Trace {
     pid: u64,
     strace: Child,
@@ -13,16 +14,17 @@ pub struct Trace {
 }
 
 impl Trace {
-    fn attach(pid: u64, file: PathBuf) -> Trace {
+    fn attach(pid: u64, file: PathBuf) -> Option<Trace> {
         Trace::attach_with(pid, file, &[])
     }
 
     /// No sync of the process returns until the result is dropped, as with a hung disk.
-    pub fn hang(pid: u64, file: PathBuf) -> Trace {
+    pub fn hang(pid: u64, file: PathBuf) -> Option<Trace> {
         Trace::attach_with(pid, file, &["-e", "inject=fsync,fdatasync,pwrite64:delay_enter=600s"])
     }
 
-    fn attach_with(pid: u64, file: PathBuf, options: &[&str]) -> Trace {
+    fn attach_with(pid: u64, file: PathBuf, options: &[&str]) -> Option<Trace> {
+        let errors = file.with_extension("errors");
         let strace = Command::new("strace")
             .args(options)
             // With `-z` each call is one line, whatever other threads do meanwhile.
@@ -38,18 +40,24 @@ impl Trace {
             ])
             .arg("-o")
             .arg(&file)
-            .stderr(Stdio::null())
+            .env("LC_ALL", "C")
+            .stderr(std::fs::File::create(&errors).unwrap())
             .spawn()
-            .expect("strace is installed by `make setup`");
+            .expect("strace is installed by `make setup-test`");
         let trace = Trace { pid, strace, file };
-        eventually("strace is attached", || {
+        let is_attached = eventually("strace is attached", || {
+            let said = std::fs::read_to_string(&errors).unwrap();
+            if let Some(line) = said.lines().find(|line| line.contains("Operation not permitted")) {
+                skip(format!("all of it; run it as root, or allow ptrace: {line}"));
+                return Ok(false);
+            }
             // Every thread is traced once the tracer of the last one is known.
             let tasks = format!("/proc/{pid}/task");
             let traced = std::fs::read_dir(&tasks).map_err(|error| error.to_string())?;
             let traced = traced.flatten().all(|task| is_traced(&task.path()));
-            if traced { Ok(()) } else { Err("some threads are not traced".to_owned()) }
+            if traced { Ok(true) } else { Err(format!("some threads are not traced: {said}")) }
         });
-        trace
+        is_attached.then_some(trace)
     }
 
     /// Times, in seconds, at which a sync ended well.
@@ -100,10 +108,11 @@ fn a_lone_write_is_synced_on_two_nodes_before_its_reply() {
     let _machine = alone();
     let demo = Demo::start(&["--datacenters", "east"]);
     let temp = tempfile::tempdir().unwrap();
-    let traces: Vec<Trace> = ["east-n1", "east-n2", "east-n3"]
+    let traces: Option<Vec<Trace>> = ["east-n1", "east-n2", "east-n3"]
         .iter()
         .map(|name| Trace::attach(demo.pid(name), temp.path().join(name)))
         .collect();
+    let Some(traces) = traces else { return demo.stop() };
     let mut redis = demo.redis("east", 0);
     redis.call(&["SET", "warm", "up"]);
     for n in 0..5 {

@@ -94,7 +94,7 @@ fn events_match(release: &Release, commands: &str) {
 
 #[test]
 fn keyspace_events_are_those_of_redis() {
-    events_match(&Release::counted(), COMMANDS);
+    events_match(&Release::installed(), COMMANDS);
 }
 
 #[test]

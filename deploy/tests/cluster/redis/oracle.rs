@@ -9,7 +9,7 @@ mod redis8;
 pub mod servers;
 mod steps;
 
-use crate::harness::{Connection, Node, Reply, Server, eventually, light};
+use crate::harness::{Connection, Node, Reply, Server, eventually, light, skip};
 use flotilla_protocol::command::{BEYOND_REDIS, SUBCOMMANDS, TABLE};
 use servers::Release;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,13 +22,15 @@ const STEPS_MIN: usize = 3;
 /// The family that is asked on the cluster ports.
 const CLUSTER: &str = "cluster";
 /// Differences that a failure shows.
-const SHOWN_MAX: usize = 100;
+const SHOWN_MAX: usize = 1000;
 
 /// The two that are compared.
 struct Pair {
     ours: u16,
     theirs: u16,
     protocol: u8,
+    /// Whether theirs is not the release that steps with the mark `7` are written for.
+    is_later: bool,
 }
 
 /// Open connections of a section, by their letters: ours and theirs.
@@ -50,6 +52,9 @@ impl Pair {
         let (our, their) = (ours.reply(), theirs.reply());
         if our == Reply::Closed || their == Reply::Closed {
             connections.remove(&step.connection);
+        }
+        if self.is_later && step.has_changed {
+            return None;
         }
         let same = our.same(&their, step.how);
         let known = step.differs.as_ref();
@@ -104,7 +109,7 @@ fn run(pair: &Pair, files: &[File], wanted: impl Fn(&str) -> bool, wrong: &mut V
 
 #[test]
 fn replies_are_those_of_redis() {
-    compare(&Release::counted(), &steps::read_all());
+    compare(&Release::installed(), &steps::read_all());
 }
 
 /// Runs the files against a node and a release of Redis, and fails if any reply differs.
@@ -114,18 +119,31 @@ fn compare(release: &Release, files: &[File]) {
     let redis_cluster = release.start_cluster(&temp.path().join("redis-cluster"));
     let redis = release.start(&temp.path().join("redis"), &[]);
     let flotilla = Node::with_one_group();
+    let is_later = release.other_version().inspect(|it| name_skipped(files, it)).is_some();
     let mut wrong = Vec::new();
     for protocol in [2, 3] {
-        let pair = Pair { ours: flotilla.port, theirs: redis.port, protocol };
+        let pair = Pair { ours: flotilla.port, theirs: redis.port, protocol, is_later };
         run(&pair, files, |family| family != CLUSTER, &mut wrong);
     }
     redis_cluster.shows("CLUSTER INFO", "cluster_state:ok");
     for protocol in [2, 3] {
-        let pair = Pair { ours: flotilla.port + 1, theirs: redis_cluster.port, protocol };
+        let pair = Pair { ours: flotilla.port + 1, theirs: redis_cluster.port, protocol, is_later };
         run(&pair, files, |family| family == CLUSTER, &mut wrong);
     }
     let shown = wrong[..wrong.len().min(SHOWN_MAX)].join("\n");
     assert!(wrong.is_empty(), "{} replies are not as expected:\n{shown}", wrong.len());
+}
+
+fn name_skipped(files: &[File], version: &str) {
+    for file in files {
+        let steps = file.sections.iter().flat_map(|section| &section.steps);
+        for step in steps.filter(|step| step.has_changed) {
+            skip(format!(
+                "with Redis {version}, {}.steps:{}: {}",
+                file.family, step.line, step.text
+            ));
+        }
+    }
 }
 
 /// The names of commands and subcommands, and whether they take arguments.

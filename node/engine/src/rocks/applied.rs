@@ -43,7 +43,7 @@ impl Engine {
         let one_more = |running| (running < self.threads.writers()).then_some(running + 1);
         if gathered >= due
             && let Ok(runtime) = Handle::try_current()
-            && self.draining.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).is_ok()
+            && self.draining.try_update(Ordering::AcqRel, Ordering::Acquire, one_more).is_ok()
         {
             let engine = self.clone();
             runtime.spawn_blocking(move || match engine.drain(due) {

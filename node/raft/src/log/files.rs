@@ -190,7 +190,7 @@ impl FileSystem for Files {
             return Ok(());
         }
         let fewer = |left: u32| left.checked_sub(1);
-        if self.pauses.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok() {
+        if self.pauses.try_update(Ordering::Relaxed, Ordering::Relaxed, fewer).is_ok() {
             std::thread::sleep(DELETE_PAUSE);
         }
         std::fs::remove_file(path)

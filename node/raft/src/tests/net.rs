@@ -144,7 +144,7 @@ impl TestNet {
 
     fn holds_transfer(&self) -> bool {
         let (held, order) = (&self.inner.transfers_held, Ordering::SeqCst);
-        held.fetch_update(order, order, |n| n.checked_sub(1)).is_ok()
+        held.try_update(order, order, |n| n.checked_sub(1)).is_ok()
     }
 
     pub(super) fn transfers_held(&self) -> usize {

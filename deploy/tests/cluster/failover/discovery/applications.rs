@@ -50,7 +50,7 @@ fn start_haproxy(demo: &Demo, dir: &Path) -> (Process, String) {
     let path = dir.join("haproxy.cfg");
     std::fs::write(&path, file).unwrap();
     let (args, log) = (["-db", "-f", path.to_str().unwrap()], dir.join("haproxy.log"));
-    let haproxy = Process::start_program(Path::new("/usr/sbin/haproxy"), &args, &log);
+    let haproxy = Process::start_program(Path::new("haproxy"), &args, &log);
     (haproxy, format!("127.0.0.1:{port}"))
 }
 

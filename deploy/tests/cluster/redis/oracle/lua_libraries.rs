@@ -11,7 +11,7 @@ const SEEDS: [&str; 5] = ["0", "42", "-1", "2147483648", "1798509098893"];
 fn lua_libraries_compute_what_they_do_in_redis() {
     let _machine = light();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Release::counted().start(&temp.path().join("redis"), &[]);
+    let redis = Release::installed().start(&temp.path().join("redis"), &[]);
     let flotilla = Node::with_one_group();
     let mut wrong = Vec::new();
     for library in ["bit", "cjson", "cmsgpack", "struct"] {

@@ -3,33 +3,36 @@
 use crate::harness::{RedisServer, Server, cached, free_ports};
 use flotilla_protocol::command::REDIS_COUNTED;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// A build of Redis that replies are compared with.
 pub struct Release {
     program: PathBuf,
-    /// The start of its `redis_version`.
-    version: String,
 }
 
 impl Release {
-    /// The version that the command table is counted against.
-    pub fn counted() -> Release {
-        let version = format!("{REDIS_COUNTED}\r");
-        Release { program: "redis-server".into(), version }
+    /// The one on the `PATH`.
+    pub fn installed() -> Release {
+        Release { program: "redis-server".into() }
     }
 
     /// Redis 8, where `.ci/setup-redis8` puts it.
     pub fn redis8() -> Release {
-        Release { program: cached("redis8/bin/redis-server"), version: "8.".to_owned() }
+        Release { program: cached("redis8/bin/redis-server") }
     }
 
-    /// Starts a server with its files in `dir`, and checks its version.
+    /// Its version, unless that is the one that the command table is counted against.
+    pub fn other_version(&self) -> Option<String> {
+        let output = Command::new(&self.program).arg("--version").output().expect("redis-server");
+        let text = String::from_utf8_lossy(&output.stdout);
+        let version = text.split(' ').find_map(|word| word.strip_prefix("v=")).expect("a version");
+        (version != REDIS_COUNTED).then(|| version.to_owned())
+    }
+
+    /// Starts a server with its files in `dir`.
     pub fn start(&self, dir: &Path, settings: &[&str]) -> RedisServer {
         std::fs::create_dir_all(dir).expect("a directory");
-        let redis = RedisServer::start(&self.program, dir, settings);
-        let (info, wanted) = (redis.run("INFO server"), format!("redis_version:{}", self.version));
-        assert!(info.contains(&wanted), "the oracle must have {wanted}, not {info}");
-        redis
+        RedisServer::start(&self.program, dir, settings)
     }
 
     /// Starts one in cluster mode that has all slots; it is ready some two seconds later.

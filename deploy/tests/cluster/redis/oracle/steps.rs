@@ -16,6 +16,7 @@
 //! !version ? HELLO             they differ, and are of the same shape; `=`: and are the same floats
 //! @b SET k v                   on a second connection (any letter)
 //! - CLIENT REPLY SKIP          no reply comes
+//! 7 OBJECT ENCODING k          later releases reply otherwise, so only Redis 7.0.15 is compared
 //! ```
 //!
 //! Marks may be combined: `@b !key ~ KEYS *`. Every section begins without keys and with new connections.
@@ -63,6 +64,8 @@ pub struct Step {
     pub answered: bool,
     /// Why replies differ, if they do.
     pub differs: Option<Known>,
+    /// Whether later releases of Redis give another reply.
+    pub has_changed: bool,
 }
 
 /// The steps of one command.
@@ -150,9 +153,10 @@ impl Step {
             how: How::Exact,
             answered: true,
             differs: None,
+            has_changed: false,
         };
         let mut rest = text;
-        while rest.starts_with(['~', '?', '=', '!', '@', '-']) {
+        while rest.starts_with(['~', '?', '=', '!', '@', '-', '7']) {
             let (mark, command) = rest.split_once(' ').ok_or("a mark without a command")?;
             step.mark(mark).ok_or_else(|| format!("no such mark: {mark}"))?;
             rest = command.trim_start();
@@ -169,6 +173,7 @@ impl Step {
             ("=", "") => self.how = How::Floats,
             ("?", "") => self.how = How::Shape,
             ("?", far) => self.how = How::Near(far.parse().ok()?),
+            ("7", "") => self.has_changed = true,
             ("-", "") => self.answered = false,
             ("@", name) if name.len() == 1 => self.connection = name.chars().next()?,
             ("!", key) => {

@@ -28,7 +28,7 @@ fn relay(node: &str, bytes: usize) -> (String, Arc<AtomicUsize>) {
             std::thread::spawn(move || {
                 while let Ok(count @ 1..) = client.read(&mut buffer) {
                     let take = |left: usize| Some(left.saturating_sub(count));
-                    if left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, take) > Ok(count) {
+                    if left.try_update(Ordering::SeqCst, Ordering::SeqCst, take) > Ok(count) {
                         let _ = server.write_all(&buffer[..count]);
                     }
                 }
