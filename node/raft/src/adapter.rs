@@ -4,7 +4,7 @@
 //! the Raft thread, so the calls run on a separate thread. That costs two thread switches, so a
 //! small chunk of entries is applied inline unless the state machine reports that it may block.
 
-use crate::config::{C, RaftLogId, Snapshot, SnapshotMeta, StoredMembership};
+use crate::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
 use crate::convert::{self, invalid};
 use crate::machine::{SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine};
 use crate::types::{Applied, Body, RaftRole};
@@ -54,6 +54,8 @@ pub(crate) enum SnapshotData {
     /// Marks only how far the log may be purged.
     Marker,
 }
+
+pub(crate) type Snapshot = openraft::alias::SnapshotOf<C, SnapshotData>;
 
 /// A [`StateMachine`] as OpenRaft sees it.
 pub(crate) struct Machine {

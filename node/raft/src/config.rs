@@ -1,6 +1,5 @@
 //! OpenRaft's type configuration and settings.
 
-use crate::adapter::SnapshotData;
 use crate::follower_lease::Hold;
 use crate::types::{Member, Outcome, Settings};
 use bytes::Bytes;
@@ -65,7 +64,6 @@ pub(crate) type Vote = openraft::alias::VoteOf<C>;
 pub(crate) type RaftLogId = openraft::alias::LogIdOf<C>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<C>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<C>;
-pub(crate) type Snapshot = openraft::alias::SnapshotOf<C, SnapshotData>;
 
 /// Delivers a proposal's outcome to the group's completion queue, which saves a channel per
 /// proposal.

@@ -8,10 +8,10 @@
 pub(crate) mod send_snapshot;
 mod slow_member;
 
-use crate::adapter::SnapshotData;
+use crate::adapter::{Snapshot, SnapshotData};
 use crate::catch_up_rate::Pace;
 use crate::commit_notify::{CommitNotifier, CommitUpdates, Wanted};
-use crate::config::{C, Snapshot, Vote};
+use crate::config::{C, Vote};
 use crate::convert;
 use crate::election_timer::ElectionTimer;
 use crate::leader_lease::LeaseAcks;
