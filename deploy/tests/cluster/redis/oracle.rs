@@ -22,7 +22,7 @@ const STEPS_MIN: usize = 3;
 /// The family that is asked on the cluster ports.
 const CLUSTER: &str = "cluster";
 /// Differences that a failure shows.
-const SHOWN_MAX: usize = 1000;
+const SHOWN_MAX: usize = 100;
 
 /// The two that are compared.
 struct Pair {
