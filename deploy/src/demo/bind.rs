@@ -3,9 +3,10 @@
 //! The processes still advertise 127.0.0.1, which is right for ports that a container publishes under
 //! the same numbers. Internal ports stay on loopback.
 
+use crate::serve::node::bind::move_to;
 use flotilla_topology::api::NodeAddresses;
 use serde_json::{Value, json};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 
 /// Parses the flag. The processes reach each other at 127.0.0.1, so the address must include that.
 pub fn parse(text: &str) -> Result<IpAddr, String> {
@@ -21,8 +22,8 @@ pub const WARNING: &str = "warning: this demo is open: anyone who reaches this m
 
 /// Moves an address in a configuration to all interfaces.
 pub fn open(address: &mut Value) {
-    if let Some(local) = address.as_str().and_then(|text| text.parse::<SocketAddr>().ok()) {
-        *address = json!(SocketAddr::from((Ipv4Addr::UNSPECIFIED, local.port())));
+    if let Value::String(address) = address {
+        move_to(Ipv4Addr::UNSPECIFIED.into(), address);
     }
 }
 

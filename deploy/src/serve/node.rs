@@ -1,6 +1,6 @@
 //! `flotilla node`: runs a storage node, as a cluster member or standalone.
 
-mod bind;
+pub(crate) mod bind;
 mod repair;
 mod security;
 

@@ -28,13 +28,18 @@ impl BindArgs {
         let listen = &mut config.listen;
         let ports = [&mut listen.resp, &mut listen.cluster_resp, &mut listen.http];
         for address in ports.into_iter().chain(&mut config.api.listen) {
-            if let Ok(local) = address.parse::<SocketAddr>() {
-                *address = SocketAddr::new(ip, local.port()).to_string();
-            }
+            move_to(ip, address);
         }
         let mut settings = Settings::from(config);
         settings.options.protected_mode = self.bind.is_some() && !self.no_protected_mode;
         settings
+    }
+}
+
+/// Gives an address another IP, and keeps its port. A host name stays.
+pub(crate) fn move_to(ip: IpAddr, address: &mut String) {
+    if let Ok(local) = address.parse::<SocketAddr>() {
+        *address = SocketAddr::new(ip, local.port()).to_string();
     }
 }
 
