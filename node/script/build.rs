@@ -37,12 +37,13 @@ const CHANGES: &[(&str, &str, usize, &str)] = &[
     ("lbaselib.c", "n = e - i + 1;", 1, "n = (unsigned)e - (unsigned)i < INT_MAX ? e - i + 1 : 0;"),
     ("lbaselib.c", "while (i++ < e)", 1, "while (i < e && (i++, 1))"),
     ("ltable.c", "cast(unsigned int, key-1)", 1, "cast(unsigned int, key) - 1"),
-    // CVE-2025-46819: the length of a long string's delimiter could overflow.
+    // CVE-2025-46819: the length of a long string's delimiter could overflow. No longer one than
+    // this fits into a script's heap.
     (
         "llex.c",
         "count++;",
         1,
-        "if (++count > MAX_INT / 4) luaX_lexerror(ls, \"invalid long string delimiter\", 0);",
+        "if (++count > (1 << 27)) luaX_lexerror(ls, \"invalid long string delimiter\", 0);",
     ),
 ];
 

@@ -1,5 +1,6 @@
 //! The patches of `build.rs`, on a Lua without the sandbox that would hide them.
 
+use crate::limits::MEMORY_BYTES_MAX;
 use mlua::Lua;
 
 #[test]
@@ -28,4 +29,20 @@ fn unpack_takes_the_extreme_positions() {
         let count = lua.load(format!("return select('#', unpack({{1, 2}}, {range}))")).eval();
         assert_eq!(count.ok(), Some(2), "{range}");
     }
+}
+
+#[test]
+fn a_long_delimiter_is_refused_before_its_length_overflows() {
+    let script = r#"
+        local piece, left = "return [", ...
+        local equals = string.rep("=", 2^20)
+        local _, message = load(function()
+            local this = piece
+            piece, left = left > 0 and equals or left == 0 and "=[" or nil, left - 1
+            return this
+        end)
+        return message"#;
+    let message = |mib: usize| Lua::new().load(script).call::<String>(mib).unwrap();
+    assert!(message(1).contains("unfinished long string"));
+    assert!(message(MEMORY_BYTES_MAX >> 20).ends_with("invalid long string delimiter"));
 }
