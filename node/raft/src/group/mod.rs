@@ -515,9 +515,8 @@ impl RaftGroup {
 
     /// Stops this replica. Proposals in flight complete as unknown.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.inner.raft.try_shutdown().await {
-            tracing::warn!(group = %self.inner.group, %error, "raft group did not stop cleanly");
-        }
+        // Only a panic makes it fail, and the panic hook has reported that.
+        let _ = self.inner.raft.shutdown().await;
     }
 }
 
