@@ -1,4 +1,4 @@
-//! `.ci/setup` and `.ci/profile` on simulated systems, whose programs are in one prefix.
+//! `.ci/setup`, `.ci/profile` and the Makefile on simulated systems, whose programs are in one prefix.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -118,4 +118,21 @@ fn a_compiler_without_a_profile_builds_without_pgo_and_says_so() {
     system.program("rustc", "rustc 1.1.0 (0 2015-06-25)");
     let (goes_on, said) = system.run("../.ci/profile flags target", &[]);
     assert!(goes_on && said.contains("without PGO"), "{said}");
+}
+
+#[test]
+fn warnings_are_errors_only_with_the_tested_compiler() {
+    for (version, is_tested) in [(env!("CARGO_PKG_RUST_VERSION"), true), ("1.999", false)] {
+        let system = System::new();
+        system.program("rustc", &format!("rustc {version}.0 (0 2027-01-01)"));
+        let (bin, path) = (system.0.path().join("bin"), std::env::var("PATH").unwrap());
+        let mut make = Command::new("make");
+        make.args(["--dry-run", "--directory", "..", "check"]).env_remove("MAKEFLAGS");
+        let output = make.env("PATH", format!("{}:{path}", bin.display())).output().unwrap();
+        let [commands, said] =
+            [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+        assert!(output.status.success() && commands.contains("cargo clippy"), "{said}");
+        assert_eq!(commands.contains("-D warnings"), is_tested, "{commands}");
+        assert_eq!(said.contains("warnings are errors only with Rust"), !is_tested, "{said}");
+    }
 }

@@ -1,6 +1,6 @@
 //! A lone write is acknowledged only after at least two nodes have synced it.
 
-use crate::harness::{Demo, alone, eventually, skip};
+use crate::harness::{Demo, alone, ensure, eventually, runs, skip};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,6 +24,12 @@ impl Trace {
     }
 
     fn attach_with(pid: u64, file: PathBuf, options: &[&str]) -> Option<Trace> {
+        let skip = |refusal| skip(format!("all of it; run it as root, or allow ptrace: {refusal}"));
+        Trace::try_attach(pid, file, options).map_err(skip).ok()
+    }
+
+    /// The error is the line in which strace reports the kernel's refusal.
+    fn try_attach(pid: u64, file: PathBuf, options: &[&str]) -> Result<Trace, String> {
         let errors = file.with_extension("errors");
         let strace = Command::new("strace")
             .args(options)
@@ -45,19 +51,18 @@ impl Trace {
             .spawn()
             .expect("strace is installed by `make setup-test`");
         let trace = Trace { pid, strace, file };
-        let is_attached = eventually("strace is attached", || {
+        let refusal = eventually("strace is attached", || {
             let said = std::fs::read_to_string(&errors).unwrap();
             if let Some(line) = said.lines().find(|line| line.contains("Operation not permitted")) {
-                skip(format!("all of it; run it as root, or allow ptrace: {line}"));
-                return Ok(false);
+                return Ok(Some(line.to_owned()));
             }
             // Every thread is traced once the tracer of the last one is known.
             let tasks = format!("/proc/{pid}/task");
             let traced = std::fs::read_dir(&tasks).map_err(|error| error.to_string())?;
             let traced = traced.flatten().all(|task| is_traced(&task.path()));
-            if traced { Ok(true) } else { Err(format!("some threads are not traced: {said}")) }
+            if traced { Ok(None) } else { Err(format!("some threads are not traced: {said}")) }
         });
-        is_attached.then_some(trace)
+        refusal.map_or(Ok(trace), Err)
     }
 
     /// Times, in seconds, at which a sync ended well.
@@ -128,6 +133,17 @@ fn a_lone_write_is_synced_on_two_nodes_before_its_reply() {
     }
     drop(traces);
     demo.stop();
+}
+
+#[test]
+fn the_kernels_refusal_to_trace_is_reported() {
+    // Nobody may trace a zombie, and the error is the same as Yama's.
+    let mut zombie = Command::new("true").spawn().unwrap();
+    let (pid, temp) = (zombie.id().into(), tempfile::tempdir().unwrap());
+    eventually("it has exited", || ensure(!runs(pid), pid));
+    let refusal = Trace::try_attach(pid, temp.path().join("trace"), &[]).err();
+    assert!(refusal.as_ref().is_some_and(|it| it.contains("ptrace")), "{refusal:?}");
+    zombie.wait().unwrap();
 }
 
 #[test]
