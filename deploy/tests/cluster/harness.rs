@@ -31,6 +31,7 @@ mod process;
 mod redis_server;
 mod retries;
 mod server;
+pub mod shared;
 mod status;
 mod tools;
 mod wait;

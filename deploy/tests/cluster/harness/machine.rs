@@ -7,6 +7,7 @@
 
 use flotilla_chaos::process::HeldPort;
 use parking_lot::{Condvar, Mutex};
+use std::cell::Cell;
 use std::io::Write;
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -18,11 +19,13 @@ const PER_PAIR: Slots = Slots { busy: 1, light: 2 };
 const PAIRS_MAX: usize = 4;
 /// Below the ports that Linux gives to outgoing connections.
 const PORTS: Range<u16> = 10_000..31_000;
-/// Gets a line for each reservation: test, kind, Unix time of its start, and seconds.
+/// Gets a line for each reservation: test, kind, Unix time of its start, seconds, and the CPU seconds
+/// of its servers. A demo's servers count only if it is stopped.
 const TIMES_FILE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/test-times.tsv");
 
 static MACHINE: LazyLock<Mutex<Machine>> = LazyLock::new(|| Mutex::new(Machine::new(all_slots())));
 static CHANGED: Condvar = Condvar::new();
+thread_local!(static CPU_SECONDS: Cell<f64> = const { Cell::new(0.0) });
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Slots {
@@ -113,6 +116,11 @@ fn reserve(kind: Kind) -> Reservation {
     Reservation { kind, slots, since: Instant::now() }
 }
 
+/// Adds to the CPU time of the test on this thread.
+pub(super) fn count_cpu(seconds: f64) {
+    CPU_SECONDS.set(CPU_SECONDS.get() + seconds);
+}
+
 impl Reservation {
     /// The test runner's own time would include the wait for the reservation.
     fn record_time(&self) -> std::io::Result<()> {
@@ -120,7 +128,8 @@ impl Reservation {
         let start = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64() - seconds;
         let thread = std::thread::current();
         let test = thread.name().unwrap_or_default();
-        let line = format!("{test}\t{:?}\t{start:.1}\t{seconds:.1}\n", self.kind);
+        let cpu = CPU_SECONDS.take();
+        let line = format!("{test}\t{:?}\t{start:.1}\t{seconds:.1}\t{cpu:.1}\n", self.kind);
         let mut file = std::fs::File::options().create(true).append(true).open(TIMES_FILE)?;
         file.write_all(line.as_bytes())
     }

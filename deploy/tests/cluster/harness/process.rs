@@ -1,7 +1,7 @@
 //! Child processes and signals.
 
-use super::crashes;
 use super::{binary, eventually};
+use super::{crashes, machine};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -46,6 +46,13 @@ pub fn proc_number(pid: u64, file: &str, name: &str) -> usize {
     rest.split_whitespace().next().and_then(|number| number.parse().ok()).expect("a number")
 }
 
+/// The CPU seconds of a process and of the children that it has reaped. Linux counts hundredths.
+fn cpu_seconds(pid: u64) -> Option<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let times = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
+    times.map(|ticks| Some(ticks.parse::<f64>().ok()? / 100.0)).sum()
+}
+
 /// The most memory that a process has had resident.
 pub fn peak_mib(pid: u64) -> usize {
     proc_number(pid, "status", "VmHWM:") >> 10
@@ -61,6 +68,8 @@ pub struct Process {
     log_file: std::fs::File,
     /// True for a server, until the test has seen its exit or killed it.
     must_run: bool,
+    /// The child's CPU seconds that are counted, until it is reaped.
+    counted: Option<f64>,
 }
 
 impl Process {
@@ -93,14 +102,14 @@ impl Process {
             .unwrap_or_else(|error| panic!("cannot start {command:?}: {error}"));
         let must_run = matches!(args, ["node" | "pd" | "syncer" | "witness" | "demo", ..]);
         let log_file = std::fs::File::open(log).expect("log opens");
-        Process { command, child, log: log.to_owned(), log_file, must_run }
+        Process { command, child, log: log.to_owned(), log_file, must_run, counted: Some(0.0) }
     }
 
     /// Kills a server if it still runs, and starts the same command again with the same log.
     pub fn restart(&mut self) {
         self.kill();
         self.child = self.command.spawn().expect("the server starts again");
-        self.must_run = true;
+        (self.must_run, self.counted) = (true, Some(0.0));
     }
 
     /// The process id.
@@ -118,7 +127,13 @@ impl Process {
 
     /// Its exit status, if it has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
+        if let Some(before) = self.counted {
+            let now = cpu_seconds(self.pid()).unwrap_or(before);
+            machine::count_cpu(now - before);
+            self.counted = Some(now);
+        }
         let status = self.child.try_wait().expect("a child can be waited for");
+        self.counted = self.counted.filter(|_| status.is_none());
         self.must_run &= status.is_none();
         if let Some(status) = status.filter(|_| !std::thread::panicking()) {
             assert!(!crashes::is_crash(&status.to_string()), "{status}: {}", self.output());
@@ -143,7 +158,7 @@ impl Process {
         let unplanned = self.ended().filter(|_| must_run && !std::thread::panicking());
         let _ = self.child.kill();
         let _ = self.child.wait();
-        self.must_run = false;
+        (self.must_run, self.counted) = (false, None);
         assert_eq!(unplanned, None, "a server has exited: {}", self.output());
     }
 }

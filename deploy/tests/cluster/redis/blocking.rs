@@ -1,6 +1,6 @@
 //! Commands that wait, through nodes that do not lead, while leaders die, and between datacenters.
 
-use crate::harness::{Demo, Redis, TIMEOUT, eventually, light, show};
+use crate::harness::{Demo, Redis, TIMEOUT, eventually, light, shared, show};
 use flotilla_chaos::resp::Client;
 use std::thread::{JoinHandle, spawn};
 
@@ -120,8 +120,7 @@ fn goes_on_when_the_leader_dies(demo: &Demo) {
 
 #[test]
 fn what_is_pushed_in_another_datacenter_wakes() {
-    let _machine = light();
-    let demo = Demo::start(&["--rtt", "20ms"]);
+    let demo = shared::TWO_REGIONS.take();
     let mut east = demo.redis("east", 0);
     assert_eq!(east.call(&["SET", "up", "1"]), "OK");
     demo.redis("west", 0).becomes(&["GET", "up"], "1");
@@ -137,5 +136,4 @@ fn what_is_pushed_in_another_datacenter_wakes() {
     assert_eq!(scored.join().expect("it is served"), "z b 2");
     east.becomes(&["ZRANGE", "z", "0", "-1"], "a");
     demo.verify_equal();
-    demo.stop();
 }

@@ -3,7 +3,7 @@
 //!
 //! `FLOTILLA_CLIENTS` names the directory of the client libraries.
 
-use crate::harness::{Demo, Node, alone, libraries, light};
+use crate::harness::{Demo, Node, alone, libraries, light, shared};
 use std::path::Path;
 use std::process::Command;
 
@@ -33,8 +33,7 @@ fn run(program: &str, script: &str, path_variable: &str, path: &Path, ports: &[S
 
 #[test]
 fn client_libraries_work_on_both_ports_and_over_both_protocols() {
-    let _machine = light();
-    let demo = Demo::start(&["--datacenters", "east"]);
+    let demo = shared::ONE_REGION.take();
     demo.wait_for_preferred_leaders(); // a move makes a scan over all masters miss keys
     let cluster = demo.cluster("east");
     let node = &cluster["nodes"][1];
@@ -47,7 +46,6 @@ fn client_libraries_work_on_both_ports_and_over_both_protocols() {
             redis_cli(port, protocol, more);
         }
     }
-    demo.stop();
 }
 
 #[test]

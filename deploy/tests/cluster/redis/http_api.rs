@@ -1,8 +1,8 @@
 //! The HTTP API of real nodes, with curl and with Python's urllib (`tests/clients/http_api.py`).
 
 use crate::harness::{
-    Demo, Node, Process, Redis, eventually, flotilla, free_ports, light, output_text, signal,
-    succeeds,
+    Demo, Node, Process, Redis, eventually, flotilla, free_ports, light, output_text, shared,
+    signal, succeeds,
 };
 use serde_json::Value as Json;
 use std::process::Command;
@@ -136,14 +136,12 @@ fn the_api_has_the_users_and_the_certificate_of_the_client_ports() {
 
 #[test]
 fn every_node_of_the_demo_serves_the_api() {
-    let _machine = light();
-    let demo = Demo::start(&["--datacenters", "east"]);
+    let demo = shared::ONE_REGION.take();
     let [first, second, third] = [0, 1, 2].map(|node| demo.api("east", node));
     demo.wait_for_preferred_leaders(); // `/metrics` names no leader during a move
     python("data", &[&first, &second, &third]);
     assert!(demo.process.output().contains(&format!("curl '{first}/get?key=hello'")));
     python("partitions", &[&second]);
-    demo.stop();
 }
 
 #[test]

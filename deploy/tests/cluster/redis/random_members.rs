@@ -1,11 +1,10 @@
 //! Random members of a large set, from the replica that reads and from the leader that pops.
 
-use crate::harness::{Demo, light};
+use crate::harness::shared;
 
 #[test]
 fn a_member_without_neighbours_is_not_favoured() {
-    let _machine = light();
-    let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
+    let demo = shared::ONE_REGION.take();
     let mut redis = demo.redis("east", 0);
     let members: Vec<String> = (100_000..=102_000).map(|number| number.to_string()).collect();
     let add: Vec<&str> =
@@ -20,5 +19,4 @@ fn a_member_without_neighbours_is_not_favoured() {
         // A uniform draw fails this once in billions of runs; a draw by name gives about 20.
         assert!(lone <= 4, "{command} returned it {lone} times of 60");
     }
-    demo.stop();
 }

@@ -1,6 +1,6 @@
 //! Streams with real processes: blocking reads while a leader dies, and two datacenters.
 
-use crate::harness::{Demo, LEVEL_UNKNOWN, light};
+use crate::harness::{Demo, LEVEL_UNKNOWN, light, shared};
 use crate::redis::blocking::{NODES, waiter};
 
 #[test]
@@ -45,8 +45,7 @@ fn blocked_stream_readers_outlive_their_leader() {
 
 #[test]
 fn streams_are_united_between_datacenters() {
-    let _machine = light();
-    let demo = Demo::start(&["--rtt", "20ms"]);
+    let demo = shared::TWO_REGIONS.take();
     let [mut east, mut west] = ["east", "west"].map(|cluster| demo.redis(cluster, 0));
     for redis in [&mut east, &mut west] {
         redis.accepts(&["XDEL", "s", "1"], LEVEL_UNKNOWN);
@@ -65,5 +64,4 @@ fn streams_are_united_between_datacenters() {
     west.call(&["XGROUP", "CREATE", "s", "g", "0"]);
     east.becomes(&["XINFO", "GROUPS", "s"], &west.call(&["XINFO", "GROUPS", "s"]));
     demo.verify_equal();
-    demo.stop();
 }

@@ -1,11 +1,10 @@
 //! Transactions through nodes that lead and nodes that do not.
 
-use crate::harness::{Demo, Redis, light};
+use crate::harness::{Redis, shared};
 
 #[test]
 fn transactions_are_all_or_nothing_through_any_node() {
-    let _machine = light();
-    let demo = Demo::start(&["--datacenters", "east"]);
+    let demo = shared::ONE_REGION.take();
     demo.wait_for_preferred_leaders(); // a move between WATCH and EXEC aborts the transaction
     let cluster = demo.cluster("east");
     let redis = |node: usize| Redis::new(cluster["nodes"][node]["resp"].as_str().expect("one"));
@@ -44,5 +43,4 @@ fn transactions_are_all_or_nothing_through_any_node() {
         assert_eq!(b.call(&txn), "0 ");
         assert_eq!(b.call(&["DEL", "{t}k", "{t}n"]), "2");
     }
-    demo.stop();
 }
