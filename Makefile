@@ -40,7 +40,10 @@ TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main
 UNOPTIMISED := flotilla-node flotilla-pd
 # The dev-dependencies of `flotilla` select the features of the whole workspace.
 unoptimised_tests = cargo test $(CHECKED) -p $(1) -p flotilla --lib --config profile.dev.package.$(1).opt-level=0
-OTHER_UNITS = $(TEST) $(addprefix --exclude ,$(UNOPTIMISED)) --lib --bins
+# With OpenRaft's validation of its own state: see Cargo.toml.
+VALIDATED := --config profile.dev.package.validit.debug-assertions=true
+RAFT_UNITS = cargo test $(CHECKED) $(VALIDATED) -p flotilla-raft --lib
+OTHER_UNITS = $(TEST) $(addprefix --exclude ,$(UNOPTIMISED) flotilla-raft) --lib --bins
 TEST_PROGRAMS := $(basename $(notdir $(patsubst %/main.rs,%,$(filter-out node/src/% deploy/src/%,$(TEST_ROOTS)))))
 # Slow tests whose names contain one of these run against the packaged binary: they measure time,
 # install it on other hosts, or take it through a whole day.
@@ -114,6 +117,7 @@ test: setup-test check build-checked ## checks formatting and lints, and runs al
 	.ci/released-paths '$(CARGO_TARGET_DIR)/debug'
 	$(TEST) --test '*' --examples --no-run
 	$(OTHER_UNITS) --no-run
+	$(RAFT_UNITS) --no-run
 	$(foreach crate,$(UNOPTIMISED),$(call unoptimised_tests,$(crate)) --no-run &&) true
 	@$(MAKE) --no-print-directory --jobs 2 test-units test-sources
 	@rm -f '$(CARGO_TARGET_DIR)/tmp/test-times.tsv'
@@ -121,6 +125,7 @@ test: setup-test check build-checked ## checks formatting and lints, and runs al
 
 test-units:
 	MAKEFLAGS= $(OTHER_UNITS)
+	MAKEFLAGS= $(RAFT_UNITS)
 	$(foreach crate,$(UNOPTIMISED),MAKEFLAGS= $(call unoptimised_tests,$(crate)) &&) true
 	MAKEFLAGS= $(TEST) $(addprefix --test ,$(filter-out cluster,$(TEST_PROGRAMS)))
 	MAKEFLAGS= cargo test $(CHECKED) -p flotilla-embedded -p flotilla --doc
@@ -145,6 +150,7 @@ test-stock: ## runs `make demo` and `make test` on new Debian 12 and 13 systems 
 	.ci/test-stock bookworm
 	.ci/test-stock trixie
 
+test-slow: TEST += $(VALIDATED)
 test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
 	@./.ci/setup-redis8
 	@./.ci/setup-seaweedfs
