@@ -10,8 +10,8 @@ use std::net::{IpAddr, Ipv4Addr};
 
 /// Parses the flag. The processes reach each other at 127.0.0.1, so the address must include that.
 pub fn parse(text: &str) -> Result<IpAddr, String> {
-    match text.parse::<IpAddr>().map_err(|error| error.to_string())? {
-        ip if ip == Ipv4Addr::UNSPECIFIED || ip == Ipv4Addr::LOCALHOST => Ok(ip),
+    match text.parse::<IpAddr>() {
+        Ok(ip) if ip == Ipv4Addr::UNSPECIFIED || ip == Ipv4Addr::LOCALHOST => Ok(ip),
         _ => Err("the demo listens on 127.0.0.1, or with 0.0.0.0 on all addresses".to_owned()),
     }
 }

@@ -37,7 +37,9 @@ fn an_open_demo_warns_and_serves_clients_and_dashboards_but_no_internal_port() {
 
 #[test]
 fn an_address_without_loopback_is_refused() {
-    let refused = flotilla(&["demo", "--bind", "127.0.0.2"]);
-    assert_eq!(refused.status.code(), Some(2));
-    assert!(output_text(&refused).contains("or with 0.0.0.0 on all addresses"));
+    for address in ["127.0.0.2", "localhost"] {
+        let refused = flotilla(&["demo", "--bind", address]);
+        assert_eq!(refused.status.code(), Some(2));
+        assert!(output_text(&refused).contains("or with 0.0.0.0 on all addresses"), "{address}");
+    }
 }
