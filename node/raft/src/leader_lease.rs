@@ -13,6 +13,10 @@
 //! never reads older data at the leader than it has read at a follower. A leader drops its lease
 //! before it transfers leadership. A sole voter always has a lease, and a leader that is not a
 //! voter never has one.
+//!
+//! OpenRaft makes one exception to the voters' promise: they may vote for that same leader in a later
+//! term. It has stopped serving by then, and campaigns only after an election timeout, or after a
+//! lease period if it has restarted. Both outlast the read leases that it granted.
 
 use flotilla_topology::election::Timing;
 use parking_lot::RwLock;
