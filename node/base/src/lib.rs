@@ -15,6 +15,8 @@ pub mod files;
 pub mod flaws;
 #[cfg(feature = "lab")]
 pub mod fuzz;
+#[cfg(feature = "testing")]
+pub mod installed;
 pub mod integer;
 #[cfg(feature = "testing")]
 pub mod manual;

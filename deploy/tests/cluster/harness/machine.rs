@@ -147,13 +147,6 @@ impl Drop for Reservation {
     }
 }
 
-/// Says what a test leaves out on this machine, and why. The test runner would hide `eprintln!`.
-pub fn skip(what: impl std::fmt::Display) {
-    let line =
-        format!("SKIPPED in {}: {what}\n", std::thread::current().name().unwrap_or_default());
-    std::io::stderr().write_all(line.as_bytes()).expect("standard error is open");
-}
-
 /// The first of `count` free ports. Ranges are handed out in rotation, so no test gets the ports of
 /// a server that another test has stopped and will start again.
 pub fn free_ports(count: u16) -> u16 {

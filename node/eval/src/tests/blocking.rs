@@ -85,6 +85,9 @@ fn blocking_commands_evaluate_as_in_a_redis_transaction() {
         let mut popped = 0;
         for step in 0..COMMANDS {
             let command = random_command(&mut rng);
+            if redis.changes.skips(&command) {
+                continue;
+            }
             let shown = format!("seed {seed} step {step}: {command:?}");
             let command: Vec<Vec<u8>> = command.into_iter().map(String::into_bytes).collect();
             let theirs = in_multi(&mut redis, &command);

@@ -205,6 +205,8 @@ fn payloads_round_trip_through_redis() {
         }
     }
     // Strings, sets, hashes, sorted sets, intsets, hashes and sorted sets as listpacks, quicklists.
+    // From Redis 7.2 on, sets are listpacks too.
+    forms.remove(&20);
     assert_eq!(forms.into_iter().collect::<Vec<_>>(), [0, 2, 4, 5, 11, 16, 17, 18]);
 }
 

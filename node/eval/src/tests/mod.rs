@@ -22,6 +22,7 @@ mod hyperloglog_rows;
 mod keyspace;
 mod large_string_merges;
 mod large_strings;
+mod later_redis;
 mod lists;
 mod medium_strings;
 mod merge_cases;

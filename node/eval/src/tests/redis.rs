@@ -1,6 +1,7 @@
 //! Differential test with Redis as the oracle: the same random commands go to a `redis-server` and
 //! to the evaluator, synced and unsynced, and every reply must match.
 
+use super::later_redis::Changes;
 use super::parts::{self, SKETCHES};
 use super::world::World;
 use bytes::BytesMut;
@@ -26,6 +27,7 @@ impl Drop for Server {
 pub(super) struct Redis {
     _server: Server,
     stream: BufReader<TcpStream>,
+    pub(super) changes: Changes,
 }
 
 impl Redis {
@@ -45,7 +47,8 @@ impl Redis {
         loop {
             if let Ok(stream) = TcpStream::connect(("127.0.0.1", port)) {
                 stream.set_nodelay(true).unwrap();
-                return Redis { _server: server, stream: BufReader::new(stream) };
+                let changes = Changes::of_installed();
+                return Redis { _server: server, stream: BufReader::new(stream), changes };
             }
             assert!(Instant::now() < deadline, "redis-server does not answer on port {port}");
             std::thread::yield_now();
@@ -350,6 +353,9 @@ pub(super) fn replies_are_the_same(
         let mut history: Vec<String> = Vec::new();
         for step in 0..commands {
             let command = random_command(&mut rng);
+            if redis.changes.skips(&command) {
+                continue;
+            }
             history.push(format!("{command:?}"));
             let command: Vec<Vec<u8>> = command.into_iter().map(String::into_bytes).collect();
             let theirs = seen(redis.ask(&command));
@@ -362,7 +368,7 @@ pub(super) fn replies_are_the_same(
                     theirs,
                     "seed {seed} step {step} synced {}:\n{}",
                     world.synced.is_on(),
-                    history[step.saturating_sub(25)..=step].join("\n"),
+                    history[history.len().saturating_sub(26)..].join("\n"),
                 );
             }
         }
@@ -381,6 +387,9 @@ fn replies_are_those_of_redis() {
         let mut history: Vec<String> = Vec::new();
         for step in 0..COMMANDS {
             let words = random_command(&mut rng);
+            if redis.changes.skips(&words) {
+                continue;
+            }
             history.push(format!("{words:?}"));
             let words: Vec<Vec<u8>> = words.into_iter().map(String::into_bytes).collect();
             let name = String::from_utf8_lossy(&words[0]).into_owned();
@@ -394,10 +403,9 @@ fn replies_are_those_of_redis() {
                 let ours = value_of(&world.run(&words).0);
                 assert!(
                     alike(&name, ours.clone(), theirs.clone()),
-                    "seed {seed} step {step} synced {}: {}\nours   {ours:?}\ntheirs {theirs:?}\n{}",
+                    "seed {seed} step {step} synced {}:\n{}\nours   {ours:?}\ntheirs {theirs:?}",
                     world.synced.is_on(),
-                    history[step],
-                    history[step.saturating_sub(25)..step].join("\n"),
+                    history[history.len().saturating_sub(26)..].join("\n"),
                 );
             }
         }

@@ -313,7 +313,9 @@ fn consumer_groups_and_payloads_are_those_of_redis() {
             let templates = if rng.roll(3) == 0 { PLAIN } else { GROUPED };
             let template = rng.pick(templates);
             let filled = fill(&mut rng, template);
-            pair.same(&filled.into_iter().map(String::into_bytes).collect::<Vec<_>>());
+            if !pair.redis.changes.skips(&filled) {
+                pair.same(&filled.into_iter().map(String::into_bytes).collect::<Vec<_>>());
+            }
             if step % 50 == 0 {
                 pair.exchange("s");
             }

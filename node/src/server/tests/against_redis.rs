@@ -1,11 +1,31 @@
-//! Compares the replies of connection-local commands with redis-server 7.0.
+//! Compares the replies of connection-local commands with the installed redis-server.
 
 use super::*;
-use flotilla_protocol::command::{BEYOND_REDIS, REFUSED, SUBCOMMANDS, TABLE};
+use flotilla_base::installed::{other_redis, skip};
+use flotilla_protocol::command::{BEYOND_REDIS, REDIS_COUNTED, REFUSED, SUBCOMMANDS, TABLE};
 use redis_protocol::resp2::{decode::decode_bytes, types::BytesFrame};
 use std::collections::BTreeSet;
-use std::fmt::Debug;
+use std::fmt::{Debug, Display};
 use std::process::{Child, Command as Process, Stdio};
+
+/// Inputs to which later releases of Redis reply otherwise.
+const CHANGED: &[&[u8]] = &[
+    b"INFO modules\r\n",
+    b"COMMAND GETKEYS get\r\n",
+    b"AUTH secret\r\nAUTH wrong\r\nPING\r\n",
+    b"HELLO\r\nPING\r\n",
+    b"HELLO 3\r\n",
+    b"HELLO 3 SETNAME x\r\n",
+];
+/// The module that Redis 8 has built in, as HELLO lists it.
+const VECTOR_SETS: &str = "$4\r\nname\r\n$9\r\nvectorset\r\n$3\r\nver\r\n:1\r\n\
+    $4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
+
+/// Whether the test must leave out `what`, which holds only for Redis 7.0. If so, it says that.
+pub(super) fn skips(what: impl Display) -> bool {
+    let other = other_redis("redis-server", REDIS_COUNTED);
+    other.inspect(|version| skip(format!("with Redis {version}, {what}"))).is_some()
+}
 
 /// A real Redis on a free port, killed on drop.
 pub(super) struct Redis {
@@ -56,8 +76,11 @@ impl Drop for Redis {
     }
 }
 
-/// Removes the version and the client id from HELLO replies, since those differ.
+/// Removes the version, the client id and the modules from HELLO replies, since those differ.
 fn without_identity(text: &str) -> String {
+    let text = ["*8", "%4"].iter().fold(text.to_owned(), |text, fields| {
+        text.replace(&format!("*1\r\n{fields}\r\n{VECTOR_SETS}"), "*0\r\n")
+    });
     let mut out = String::new();
     let mut skip = 0;
     for line in text.lines() {
@@ -78,8 +101,11 @@ fn without_identity(text: &str) -> String {
 
 async fn same(ours: SocketAddr, theirs: SocketAddr, inputs: &[&[u8]]) {
     for input in inputs {
+        let shown = input[..input.len().min(100)].escape_ascii();
+        if CHANGED.contains(input) && skips(&shown) {
+            continue;
+        }
         let (our, their) = (talk(ours, input).await, talk(theirs, input).await);
-        let shown = String::from_utf8_lossy(&input[..input.len().min(100)]);
         assert_eq!(without_identity(&our), without_identity(&their), "{shown}");
     }
 }
@@ -298,7 +324,7 @@ async fn unauthenticated_clients_are_answered_as_by_redis() {
             b"AUTH foo secret\r\n",
             b"AUTH secret\r\nAUTH wrong\r\nPING\r\n",
             b"HELLO 3\r\n",
-            b"HELLO\r\n",
+            b"HELLO\r\nPING\r\n",
             b"HELLO 9\r\n",
             b"HELLO 3 AUTH default wrong\r\nPING\r\n",
             b"HELLO 3 AUTH default secret\r\nGET nokey\r\n",
@@ -385,19 +411,21 @@ async fn the_tables_are_those_of_redis() {
     let (ours, theirs) =
         (command_info(plain, &names).await, command_info(redis.address, &names).await);
     assert_eq!(ours.len(), names.len());
+    let is_later = skips("which commands are new, and all arities, flags and categories");
     let mut wrong = Vec::new();
     let mut compare = |what: &str, name: &str, ours: &dyn Debug, theirs: &dyn Debug| {
         let (ours, theirs) = (format!("{ours:?}"), format!("{theirs:?}"));
-        if ours != theirs {
+        let has_changed = is_later && matches!(what, "arity" | "flags" | "categories");
+        if ours != theirs && !has_changed {
             wrong.push(format!("{what} of {name}:\n  ours   {ours}\n  theirs {theirs}"));
         }
     };
     for ((our, their), name) in ours.iter().zip(&theirs).zip(&names) {
-        let known = !matches!(their, BytesFrame::Null);
-        assert_eq!(known, !BEYOND_REDIS.contains(name), "{name}: does Redis 7.0 know it?");
-        if !known {
+        if BEYOND_REDIS.contains(name) {
+            assert!(is_later || matches!(their, BytesFrame::Null), "Redis 7.0 knows {name}");
             continue;
         }
+        assert!(!matches!(their, BytesFrame::Null), "Redis does not know {name}");
         let (our, their) = (elements(our), elements(their));
         for (index, what) in [(0, "name"), (1, "arity"), (3, "first"), (4, "last"), (5, "step")] {
             if what == "arity" && matches!(*name, "zrank" | "zrevrank") {
@@ -431,7 +459,10 @@ async fn all_of_redis_is_supported_or_refused_for_a_reason() {
     let mut ours = names_of(plain).await;
     assert!(BEYOND_REDIS.iter().all(|name| ours.remove(*name)));
     ours.extend(REFUSED.iter().flat_map(|refused| refused.names).map(|name| (*name).to_owned()));
-    let theirs = names_of(redis.address).await;
+    let mut theirs = names_of(redis.address).await;
+    if skips("the commands that Redis has added since 7.0") {
+        theirs.retain(|name| ours.contains(name));
+    }
     assert_eq!(ours, theirs);
     assert_eq!(theirs.len(), 366, "the count in docs/reference/commands.md");
 }

@@ -1,6 +1,6 @@
 //! Blocking commands on a full node, compared with redis-server and tested on their own.
 
-use super::against_redis::Redis;
+use super::against_redis::{Redis, skips};
 use super::*;
 use crate::config::Config;
 use crate::process::Node;
@@ -146,12 +146,8 @@ const STREAMS: &[&str] = &[
     "b> XREADGROUP GROUP g two BLOCK 0 STREAMS j >",
     "c XADD j 3 f v",
     "a<",
-    "c XGROUP DESTROY j g",
+    "c XADD j 4 f v",
     "b<",
-    "c XGROUP CREATE j g $",
-    "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
-    "c SET j text",
-    "a<",
     "a> XREAD BLOCK 0 STREAMS k $",
     "c CLIENT UNBLOCK $a",
     "a<",
@@ -175,8 +171,6 @@ const WRONG: &[&str] = &[
     "a BLPOP k x",
     "a BLPOP k -1",
     "a BLPOP k \"\"",
-    "a BLPOP k inf",
-    "a BLPOP k 1e17",
     "a BLMOVE k j LEFT 0",
     "a BLMOVE k j LEFT x 0",
     "a BLMOVE k j x LEFT x",
@@ -254,7 +248,6 @@ const WAITS: &[&[&str]] = &[
         "b LRANGE z 0 -1",
     ],
     // A key of another type does not unblock a client. It is an error only as a move's destination.
-    &["a> BLPOP k j 0", "b SET k x", "b RPUSH j y", "a<", "b GET k"],
     &["a> BLPOP k 0", "b ZADD k 1 x", "b DEL k", "b RPUSH k y", "a<"],
     &["a> BZPOPMIN k 0", "b RPUSH k x", "b DEL k", "b ZADD k 1 y", "a<"],
     &["a> BLPOP k 0", "c> BZPOPMIN k 0", "b ZADD k 1 x", "c<", "b RPUSH k y", "a<"],
@@ -267,8 +260,6 @@ const WAITS: &[&[&str]] = &[
     &["a> BZPOPMAX z 0", "b GEOADD z 1 2 x", "a<", "b ZCARD z"],
     // Transactions are seen as a whole.
     &["a> BLPOP k 0", "b MULTI", "b RPUSH k 1", "b LPOP k", "b EXEC", "b RPUSH k 2", "a<"],
-    &["a> BLPOP k j 0", "b MULTI", "b RPUSH j 1", "b RPUSH k 2", "b EXEC", "a<", "b LLEN k"],
-    &["a> BLPOP j k 0", "b MULTI", "b RPUSH k 1", "b RPUSH j 2", "b EXEC", "a<", "b LLEN j"],
     &[
         "a> BLPOP k 0",
         "b MULTI",
@@ -299,13 +290,32 @@ const WAITS: &[&[&str]] = &[
     &["a> BLPOP k 0", "c> BLPOP k 0", "b CLIENT UNBLOCK $a", "a<", "b RPUSH k 1", "c<"],
 ];
 
+/// Scenarios to which later releases of Redis reply otherwise. They run a woken command anew.
+const CHANGED: &[&[&str]] = &[
+    &["a BLPOP k inf", "a BLPOP k 1e17"],
+    &["a> BLPOP k j 0", "b SET k x", "b RPUSH j y", "a<", "b GET k"],
+    &["a> BLPOP k j 0", "b MULTI", "b RPUSH j 1", "b RPUSH k 2", "b EXEC", "a<", "b LLEN k"],
+    &["a> BLPOP j k 0", "b MULTI", "b RPUSH k 1", "b RPUSH j 2", "b EXEC", "a<", "b LLEN j"],
+    &[
+        "c XGROUP CREATE j g $ MKSTREAM",
+        "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
+        "c XGROUP DESTROY j g",
+        "a<",
+        "c XGROUP CREATE j g $",
+        "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
+        "c SET j text",
+        "a<",
+    ],
+];
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiting_clients_are_answered_as_by_redis() {
     let redis = Redis::start(&[]).await;
     let standalone = TestNode::start().await;
     let scenarios = [AT_ONCE, TIMES_UP, WRONG, IN_MULTI, KEYS_IN_TURN, STREAMS];
+    let changed: Vec<_> = CHANGED.iter().filter(|steps| !skips(steps.join(", "))).collect();
     for hello in ["HELLO 2", "HELLO 3"] {
-        for steps in scenarios.iter().chain(WAITS) {
+        for steps in scenarios.iter().chain(WAITS).chain(changed.iter().copied()) {
             // Flotilla needs all keys in one slot. Redis gets the same names.
             let tagged: Vec<String> = steps.iter().map(|step| in_one_slot(step)).collect();
             let tagged: Vec<&str> = tagged.iter().map(String::as_str).collect();

@@ -1,9 +1,9 @@
 //! The builds of Redis that a node is compared with.
 
 use crate::harness::{RedisServer, Server, cached, free_ports};
+use flotilla_base::installed::other_redis;
 use flotilla_protocol::command::REDIS_COUNTED;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// A build of Redis that replies are compared with.
 pub struct Release {
@@ -23,10 +23,7 @@ impl Release {
 
     /// Its version, unless that is the one that the command table is counted against.
     pub fn other_version(&self) -> Option<String> {
-        let output = Command::new(&self.program).arg("--version").output().expect("redis-server");
-        let text = String::from_utf8_lossy(&output.stdout);
-        let version = text.split(' ').find_map(|word| word.strip_prefix("v=")).expect("a version");
-        (version != REDIS_COUNTED).then(|| version.to_owned())
+        other_redis(&self.program, REDIS_COUNTED)
     }
 
     /// Starts a server with its files in `dir`.
