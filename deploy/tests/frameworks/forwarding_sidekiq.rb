@@ -6,25 +6,47 @@ def record(event, job)
   File.write(ENV.fetch("LEDGER"), "#{event} #{job}\n", mode: "a")
 end
 
+def record_unanswered(error)
+  return if error.message.start_with?("TRYAGAIN")
+
+  record("unanswered", "#{ENV.fetch("REGION")}:#{Time.now.to_f} #{error.inspect}")
+end
+
 # Records each BRPOP that may have removed a job without returning it. This is below the client's
 # retry, which hides a broken connection.
 module RecordUnanswered
-  def process(commands)
-    return super unless commands.dig(0, 0) == :brpop
+  # For the client of Sidekiq 6.
+  module InRedis
+    def process(commands)
+      return super unless commands.dig(0, 0) == :brpop
 
-    super do
-      reply = yield
-    rescue Redis::BaseError => e
-      reply = e
-      raise
-    ensure
-      if reply.is_a?(Redis::BaseError) && !reply.message.start_with?("TRYAGAIN")
-        record("unanswered", "#{ENV.fetch("REGION")}:#{Time.now.to_f} #{reply.inspect}")
+      super do
+        reply = yield
+      rescue Redis::BaseError => e
+        reply = e
+        raise
+      ensure
+        record_unanswered(reply) if reply.is_a?(Redis::BaseError)
       end
     end
   end
+
+  # For that of Sidekiq 7.
+  module InRedisClient
+    def call(command, config)
+      super
+    rescue RedisClient::Error => e
+      record_unanswered(e) if command.first == "brpop"
+      raise
+    end
+  end
 end
-Redis::Client.prepend(RecordUnanswered)
+
+if Sidekiq::VERSION.to_i < 7
+  Redis::Client.prepend(RecordUnanswered::InRedis)
+else
+  RedisClient.register(RecordUnanswered::InRedisClient)
+end
 
 class RecordRun
   include Sidekiq::Worker

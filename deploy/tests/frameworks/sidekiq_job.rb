@@ -16,9 +16,12 @@ if $PROGRAM_NAME == __FILE__
   Double.perform_in(1, 2)
   worker = spawn("sidekiq", "--require", File.expand_path(__FILE__), out: :err)
   begin
-    # Sidekiq first looks for scheduled jobs after 10 to 15 s.
-    results = Array.new(2) do
-      Sidekiq.redis { |redis| redis.blpop("sidekiq-results", timeout: 60) }&.last
+    # Sidekiq first looks for scheduled jobs after 10 to 15 s. Its versions differ in how a call blocks.
+    deadline = Time.now + 60
+    results = []
+    while results.size < 2 && Time.now < deadline
+      sleep 0.1
+      results = Sidekiq.redis { |redis| redis.lrange("sidekiq-results", 0, -1) }
     end
     raise "the results are #{results}" unless results == %w[2 4]
   ensure
