@@ -167,18 +167,18 @@ pub(crate) fn follow(
     reader.progress.note_role(reader.role());
     let (follower, me) = (reader.clone(), ReplicaId(metrics.borrow_watched().id));
     tokio::spawn(async move {
-        let mut metrics = metrics;
+        let (mut metrics, mut seen) = (metrics, None);
         loop {
             if let Some(timer) = timer.upgrade() {
                 timer.set_duty(duty(&sender.borrow(), me));
             }
             let open = tokio::select! {
-                changed = server.changed() => changed.is_ok(),
+                is_open = changes(&mut server, seen.as_ref()) => is_open,
                 () = follower.progress.began.notified() => true,
             };
-            let open = open && catch_up(&mut metrics, &mut server).await;
+            seen = if open { catch_up(&mut metrics, &mut server).await } else { None };
             let now = follower.status();
-            let role = if open { now.role } else { RaftRole::Stopped };
+            let role = if seen.is_some() { now.role } else { RaftRole::Stopped };
             follower.progress.note_role(role);
             sender.send_replace(RaftStatus { role, ..now });
             if role == RaftRole::Stopped || sender.is_closed() {
@@ -198,26 +198,42 @@ fn duty(status: &RaftStatus, me: ReplicaId) -> Duty {
     }
 }
 
+/// The server metrics without the time of the leader's last message, which every append changes.
+fn lasting(server: &mut WatchReceiverOf<C, RaftServerMetrics<C>>) -> RaftServerMetrics<C> {
+    RaftServerMetrics { last_leader_contact: None, ..server.borrow_and_update().clone() }
+}
+
+/// Waits until the server metrics differ from `seen`. Returns false if OpenRaft has stopped.
+async fn changes(
+    server: &mut WatchReceiverOf<C, RaftServerMetrics<C>>,
+    seen: Option<&RaftServerMetrics<C>>,
+) -> bool {
+    while server.changed().await.is_ok() {
+        if seen != Some(&lasting(server)) {
+            return true;
+        }
+    }
+    false
+}
+
 /// Waits until the full metrics, which OpenRaft publishes a moment later, agree with the server
-/// metrics. Returns false if OpenRaft has stopped.
+/// metrics. Returns those, or `None` if OpenRaft has stopped.
 async fn catch_up(
     metrics: &mut WatchReceiverOf<C, RaftMetrics<C>>,
     server: &mut WatchReceiverOf<C, RaftServerMetrics<C>>,
-) -> bool {
+) -> Option<RaftServerMetrics<C>> {
     loop {
-        // Release the borrows before waiting: holding them blocks OpenRaft.
-        let agree = {
-            let (all, server) = (metrics.borrow_and_update(), server.borrow_and_update());
-            (all.vote, all.state, all.current_leader)
+        // Release the borrow before waiting: holding it blocks OpenRaft.
+        {
+            let (all, server) = (metrics.borrow_and_update(), lasting(server));
+            if (all.vote, all.state, all.current_leader)
                 == (server.vote, server.state, server.current_leader)
                 && Arc::ptr_eq(&all.membership_config, &server.membership_config)
-        };
-        if agree {
-            return true;
+            {
+                return Some(server);
+            }
         }
-        if metrics.changed().await.is_err() {
-            return false;
-        }
+        metrics.changed().await.ok()?;
     }
 }
 

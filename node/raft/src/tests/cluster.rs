@@ -25,6 +25,22 @@ async fn proposals_are_applied_in_order_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn appends_do_not_wake_those_who_watch_a_follower() {
+    let mut cluster = Cluster::of_three().await;
+    let (leader, all) = (cluster.leader().await, [id(1), id(2), id(3)]);
+    let follower = *all.iter().find(|node| **node != leader).unwrap();
+    let (mut watch, mut wakes) = (cluster.raft(follower).watch(), 0);
+    for number in 0..50 {
+        cluster.write(leader, number..number + 1).await;
+        cluster.settle(leader, &all).await;
+        wakes += usize::from(watch.has_changed().unwrap());
+        watch.mark_unchanged();
+    }
+    // The first election may still be reported.
+    assert!(wakes <= 5, "{wakes} of 50 appends changed the status");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn each_proposal_reports_its_outcome() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
