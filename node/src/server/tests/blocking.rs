@@ -299,8 +299,11 @@ const CHANGED: &[&[&str]] = &[
     &[
         "c XGROUP CREATE j g $ MKSTREAM",
         "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
-        "c XGROUP DESTROY j g",
+        "b> XREADGROUP GROUP g two BLOCK 0 STREAMS j >",
+        "c XADD j 3 f v",
         "a<",
+        "c XGROUP DESTROY j g",
+        "b<",
         "c XGROUP CREATE j g $",
         "a> XREADGROUP GROUP g one BLOCK 0 STREAMS j >",
         "c SET j text",
