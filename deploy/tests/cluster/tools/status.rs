@@ -238,7 +238,11 @@ fn the_nodes_know_the_lag_while_the_syncer_is_deaf_or_dead() {
     write_keys(&mut here, "second");
     let link = reported(first_write, "the lag shows", || demo.lag_is(|lag| lag > Some(3.0)));
     assert!(link["backlog_entries"].as_u64() > Some(0), "{link}");
-    reported(first_write, "it is a problem", || demo.status_shows("no entries arrive"));
+    // PD's report gives way to the syncer's own, which comes a few seconds later.
+    let by_syncer = |_| demo.status_shows("the syncer receives nothing");
+    reported(first_write, "it is a problem", || {
+        demo.status_shows("no entries arrive").or_else(by_syncer)
+    });
     assert_eq!(demo.tool(&["lag"]).status.code(), Some(1));
     assert!(metric(node, "flotilla_node_link_lag_seconds")[0] > 3.0);
     assert!(metric(pd, "flotilla_pd_link_lag_seconds")[0] > 3.0);

@@ -3,7 +3,8 @@
 use super::fixture::unpack;
 use super::surface::{Names, Surface, fields};
 use crate::harness::{
-    Node, Process, Redis, TIMEOUT, ensure, eventually, free_ports, light, output_text, run,
+    Node, Process, Redis, TIMEOUT, ensure, eventually, free_ports, http_get, light, output_text,
+    run,
 };
 use flotilla_net::http_client;
 use serde_json::Value as Json;
@@ -112,8 +113,11 @@ fn the_http_api_answers_as_in_the_fifth_release() {
     let (surface, port) = (Surface::of(RELEASE, temp.path()), free_ports(4));
     let (api_port, api) = ((port + 3).to_string(), format!("127.0.0.1:{}", port + 3));
     let flags = ["--api-port", api_port.as_str()];
-    let node = Node::with(&flags).port(port).data(temp.path().join("standalone")).ready();
-    node.database("3");
+    let _node = Node::with(&flags).port(port).data(temp.path().join("standalone")).ready();
+    eventually("all databases serve", || {
+        let (status, body) = http_get(&api, "/health")?;
+        ensure(status == 200, body)
+    });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (route, body, status, values) in &surface.api {
         let answer = match body {
