@@ -290,7 +290,7 @@ const WAITS: &[&[&str]] = &[
     &["a> BLPOP k 0", "c> BLPOP k 0", "b CLIENT UNBLOCK $a", "a<", "b RPUSH k 1", "c<"],
 ];
 
-/// Scenarios to which later releases of Redis reply otherwise. They run a woken command anew.
+/// Scenarios to which later releases of Redis reply otherwise. They run a woken command again.
 const CHANGED: &[&[&str]] = &[
     &["a BLPOP k inf", "a BLPOP k 1e17"],
     &["a> BLPOP k j 0", "b SET k x", "b RPUSH j y", "a<", "b GET k"],
