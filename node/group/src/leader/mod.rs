@@ -10,6 +10,7 @@
 //! * Each call is given the time as a [`LeaderClock`]. Time that passes during a call is read from
 //!   the [`Timer`](crate::proposer::Timer) with which the proposer was started.
 
+mod admission;
 pub(crate) mod backup;
 pub mod blocking;
 mod claims;

@@ -63,7 +63,7 @@ impl Solo {
     }
 
     /// An open strict home with one peer.
-    fn strict() -> Solo {
+    pub(crate) fn strict() -> Solo {
         let mut solo = Solo::linked(&[2]);
         let guard =
             Guard { version: 1, automatic: true, waits: true, strict: true, ..Guard::default() };

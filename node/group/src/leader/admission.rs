@@ -1,0 +1,4 @@
+//! What a leader admits.
+
+#[cfg(test)]
+mod tests;
