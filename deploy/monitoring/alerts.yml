@@ -186,6 +186,23 @@ groups:
         annotations:
           summary: "Replicas on {{ $labels.instance }} have stopped for lack of disk space."
           runbook: docs/operate/alerts.md#flotillareplicasstopped
+      # The share is NaN without a limit or a known size, after a drop, and on a former PD leader.
+      - alert: FlotillaNamespaceNearLimit
+        expr: >-
+          max by (cluster, namespace)
+          (flotilla_pd_namespace_bytes / flotilla_pd_namespace_max_bytes >= 0.8)
+          unless on (cluster, namespace) flotilla_pd_namespace_over_limit == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }} in {{ $labels.cluster }} has reached 80% of its size limit."
+          runbook: docs/operate/alerts.md#flotillanamespacenearlimit
+      - alert: FlotillaNamespaceOverLimit
+        expr: max by (cluster, namespace) (flotilla_pd_namespace_over_limit) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The size limit of {{ $labels.namespace }} in {{ $labels.cluster }} refuses commands that add data."
+          runbook: docs/operate/alerts.md#flotillanamespaceoverlimit
       - alert: FlotillaWritesThrottled
         expr: flotilla_storage_pressure > 0
         for: 10m

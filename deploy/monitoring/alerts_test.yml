@@ -318,6 +318,113 @@ tests:
               summary: "Replicas on n1 have stopped for lack of disk space."
               runbook: docs/operate/alerts.md#flotillareplicasstopped
       - {eval_time: 25m, alertname: FlotillaReplicasStopped, exp_alerts: []}
+  # The size passes the limit, and writes are refused until it is below 95%.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_namespace_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '79x4 80x4 101x4 97x4 90x4 50x4'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '100x29'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '0x9 1x9 0x9'
+    alert_rule_test:
+      - {eval_time: 4m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - {eval_time: 5m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - eval_time: 6m
+        alertname: FlotillaNamespaceNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, namespace: jobs}
+            exp_annotations:
+              summary: "jobs in a has reached 80% of its size limit."
+              runbook: docs/operate/alerts.md#flotillanamespacenearlimit
+      - {eval_time: 9m, alertname: FlotillaNamespaceOverLimit, exp_alerts: []}
+      - eval_time: 10m
+        alertname: FlotillaNamespaceOverLimit
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, namespace: jobs}
+            exp_annotations:
+              summary: "The size limit of jobs in a refuses commands that add data."
+              runbook: docs/operate/alerts.md#flotillanamespaceoverlimit
+      - {eval_time: 10m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - eval_time: 19m
+        alertname: FlotillaNamespaceOverLimit
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a, namespace: jobs}
+            exp_annotations:
+              summary: "The size limit of jobs in a refuses commands that add data."
+              runbook: docs/operate/alerts.md#flotillanamespaceoverlimit
+      - {eval_time: 19m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - {eval_time: 20m, alertname: FlotillaNamespaceOverLimit, exp_alerts: []}
+      - eval_time: 21m
+        alertname: FlotillaNamespaceNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, namespace: jobs}
+            exp_annotations:
+              summary: "jobs in a has reached 80% of its size limit."
+              runbook: docs/operate/alerts.md#flotillanamespacenearlimit
+      - {eval_time: 25m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+  # `default` has no limit, and the size of `jobs` is unknown.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_namespace_bytes{cluster="a",instance="pd1",namespace="default"}'
+        values: '1000x3'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="a",instance="pd1",namespace="default"}'
+        values: 'NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="a",instance="pd1",namespace="default"}'
+        values: '0x3'
+      - series: 'flotilla_pd_namespace_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: 'NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '100x3'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '0x3'
+    alert_rule_test:
+      - {eval_time: 3m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - {eval_time: 3m, alertname: FlotillaNamespaceOverLimit, exp_alerts: []}
+  # pd2 has taken over from pd1. The namespace is over its limit only in b, and is then dropped.
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_pd_namespace_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: 'NaN NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="a",instance="pd1",namespace="jobs"}'
+        values: 'NaN NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="a",instance="pd1",namespace="jobs"}'
+        values: '0x4'
+      - series: 'flotilla_pd_namespace_bytes{cluster="a",instance="pd2",namespace="jobs"}'
+        values: '90x2 NaN NaN'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="a",instance="pd2",namespace="jobs"}'
+        values: '100x2 NaN NaN'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="a",instance="pd2",namespace="jobs"}'
+        values: '0x4'
+      - series: 'flotilla_pd_namespace_bytes{cluster="b",instance="pd1",namespace="jobs"}'
+        values: 'NaN NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="b",instance="pd1",namespace="jobs"}'
+        values: 'NaN NaN NaN NaN NaN'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="b",instance="pd1",namespace="jobs"}'
+        values: '0x4'
+      - series: 'flotilla_pd_namespace_bytes{cluster="b",instance="pd2",namespace="jobs"}'
+        values: '110x2 NaN NaN'
+      - series: 'flotilla_pd_namespace_max_bytes{cluster="b",instance="pd2",namespace="jobs"}'
+        values: '100x2 NaN NaN'
+      - series: 'flotilla_pd_namespace_over_limit{cluster="b",instance="pd2",namespace="jobs"}'
+        values: '1x2 0x1'
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: FlotillaNamespaceNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, namespace: jobs}
+            exp_annotations:
+              summary: "jobs in a has reached 80% of its size limit."
+              runbook: docs/operate/alerts.md#flotillanamespacenearlimit
+      - eval_time: 2m
+        alertname: FlotillaNamespaceOverLimit
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: b, namespace: jobs}
+            exp_annotations:
+              summary: "The size limit of jobs in b refuses commands that add data."
+              runbook: docs/operate/alerts.md#flotillanamespaceoverlimit
+      - {eval_time: 4m, alertname: FlotillaNamespaceNearLimit, exp_alerts: []}
+      - {eval_time: 4m, alertname: FlotillaNamespaceOverLimit, exp_alerts: []}
   - interval: 1m
     input_series:
       - series: 'flotilla_storage_pressure{cluster="a",instance="n1"}'
