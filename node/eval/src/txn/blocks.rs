@@ -1,9 +1,25 @@
-//! The block counts of the order index, in the manner of an indexable skip list. `ranks` reads them.
+//! RocksDB can seek to a sort key but not to a rank, so `ZRANGE` or `LINDEX` would have to scan
+//! every entry before the one that it wants. This module maintains block counts over the order
+//! index, in the manner of an indexable skip list, and `ranks` reads them.
+//!
+//! In this example, a sorted set has 3,000 entries. A to E are the sort keys that start a block.
+//! Each block is one row, which stores the count shown; the ranks are not stored.
+//!
+//! ```text
+//! level 2                      [B 1100            ][D 1200            ]
+//! level 1            [A 400   ][B 600   ][C 500   ][D 750   ][E 450   ]
+//! rank     0         300       700       1300      1800      2550      3000
+//!
+//! ZRANGE z 1000 1000 searches backwards from the key's element count:
+//! level 2  D starts at 3000 - 1200 = 1800, too high; B at 1800 - 1100 = 700, so descend into B
+//! level 1  C starts at 1800 -  500 = 1300, too high; B at 1300 -  600 = 700, so descend into B
+//! entries  seek to B, skip 1000 - 700 = 300 entries, and return the next one
+//! ```
 //!
 //! Entries are grouped into blocks, and blocks into larger blocks. A hash of an entry's sort key
 //! decides whether it starts a block, so no rebalancing is needed: one entry in 512 starts a block,
 //! and one in 512 of those starts a block of the next level. Entries before the first block of a
-//! level belong to none.
+//! level belong to none, which is why the search goes backwards.
 //!
 //! A block's row counts all its entries, including those of a deleted key that are not
 //! garbage-collected yet. From format level 5 it also counts those that are visible under the key

@@ -1,37 +1,41 @@
-//! The expiry register of a hash field, from format level 4.
+//! One cluster may expire a hash field while another renews or increments it, and they must
+//! converge. From format level 4, a field's expiry is therefore a last-writer-wins register of its
+//! own: a renewal writes no value, and increments stay per-cluster totals.
 //!
-//! It merges by itself, so a renewal writes no value and increments stay per-cluster totals. It
-//! does to one element what a key's expiry does to the key: once passed, it hides the value and the
-//! totals that began before its time. They stay stored until no renewal can be in flight. Unlike a
-//! key's expiry, it is overruled by a later write or removal that precedes its time.
+//! ```text
+//! 100 ms  east  HSETEX h PXAT 200 FIELDS 1 f 10  both store the value 10 and the expiry 200
+//! 150 ms  west  HPEXPIREAT h 900 FIELDS 1 f      ships only the register, which is delayed
+//! 300 ms  east  marks the expiry 200 as passed   f is hidden, but 10 stays stored
+//! 400 ms  east  has merged the later register    f is 10 in both clusters, and expires at 900
+//! ```
 //!
-//! It is stored as the [`Reset`] of a reserved origin, and so joined as a last-writer-wins register.
-//! Both timestamps are the command's, and the amount is `low << 65 | at << 1 | passed`. From level 5,
-//! a [kept expiry](super::kept_expiry) may take its place.
+//! Like a key's expiry, a passed register hides the value and totals that began before its time.
+//! Unlike it, it is overruled by a later write or removal that precedes its time. It is stored as
+//! the [`Reset`] of a reserved origin, with the command's timestamp in both places and the amount
+//! `low << 65 | at << 1 | passed`. From level 5, a [kept expiry](super::kept_expiry) may take its
+//! place.
 //!
-//! These rules apply to the register and its mark that it has passed:
-//!
-//! * Each cluster sets the mark on its own, within about a second, and then updates the key's count
-//!   and publishes `hexpired`. A full sync may carry the mark, and advances the receiver's clock
-//!   with it.
-//! * The value and totals stay until the expiry is collected, which raises the group's GC horizon.
-//!   A new expiry hides everything before that horizon that the field no longer stores, because
-//!   another cluster may still hold it.
+//! * Each cluster marks it as passed on its own, within about a second, then updates the key's
+//!   count and publishes `hexpired`. A full sync may carry the mark, which advances the receiver's
+//!   clock.
+//! * The value and totals stay until no renewal can be in flight. Collecting the expiry raises the
+//!   group's GC horizon. A new expiry hides everything before that horizon that the field no longer
+//!   stores, because another cluster may still hold it.
 //! * A key tombstone voids an older register. A write that overwrites, removes or creates a field
 //!   cancels a pending one. The renewal of a concurrently deleted field keeps a row without a value
 //!   until its time, which `flotilla census` counts as a tombstone.
 //! * A key's expiry voids an older register too, but can lose a merge in one cluster and be
-//!   inherited by later expiries in another. A cluster notes such a loser in the garbage index, and
-//!   keeps the fields that it could uncover until every live cluster has the key's present expiry.
+//!   inherited by later expiries in another. A cluster notes such a losing expiry in the garbage
+//!   index, and keeps the fields that it could uncover until every live cluster has the key's
+//!   present expiry.
 //! * A rejoining cluster drops a register that the survivor has received and no longer has, unless
-//!   it may have passed there, or it ends only the cluster's own unseen writes.
+//!   it may have passed there, or it expires only the cluster's own unseen writes.
 //!
-//! A value that was written below level 4, or before sync was enabled, holds its expiry itself.
-//! Each cluster replaces such a value with a tombstone on its own, within about a second and also
-//! while peers are unreachable. The tombstone keeps the write's timestamp and is not shipped, so it
-//! cannot delete a renewal in flight. A full sync may carry it, and then advances the receiver's
-//! clock to the expiry. It is collected once every live cluster has all writes from before the
-//! expiry.
+//! A value written below level 4, or before sync was enabled, holds its own expiry. Each cluster
+//! replaces the expired value with a tombstone on its own, within about a second, even while peers
+//! are unreachable. The tombstone keeps the write's timestamp and is not shipped, so it cannot
+//! delete a renewal in flight. A full sync may carry it, and then advances the receiver's clock to
+//! the expiry. It is collected once every live cluster has all writes from before the expiry.
 //!
 //! At level 4, the first increment of such a value copies its expiry into the register, under the
 //! value's timestamp. The first renewal ships the value again under that timestamp, with a mark in

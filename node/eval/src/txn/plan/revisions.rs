@@ -1,22 +1,35 @@
-//! Keeps a plan's pieces true to its sources while other clusters write to them.
+//! A command that is too large for one log entry stages its changes in pieces, while other clusters
+//! keep writing to its sources. Restarting at each such write would starve it, so its plan revises
+//! the pieces, and the command has the result of a single entry at the moment of its commit.
+//!
+//! In this example, `a` has m1 to m24 with the scores 1.5 to 24.5. A piece holds three changes, and
+//! one entry revises at most six elements.
+//!
+//! ```text
+//!                                              pieces, from number 0
+//! east  ZREMRANGEBYSCORE a 0 10 is staged      [m1 m2 m3] [m4 m5 m6] [m7 m8 m9]
+//! west  ZINCRBY a 50 m1, and so on up to m7
+//! east  merges these, and notes m1 to m7       unchanged; too many to revise in the commit
+//! east  a step finds m1 to m6 out of range     [] [] [m7 m8 m9] []
+//! east  a step finds m7 out of range           [] [] [m8 m9] [] []
+//! east  the commit fills both ends, replies 2  [m9] [] [] [] [] [m8]
+//! ```
 //!
 //! The plan notes the name of each element that a merge changes. It later takes that element's
-//! change out of its piece, and derives it again into a new one. The commit revises what is left, so
-//! the command has the result of one entry at that moment. Receivers need no rule for this: a piece
-//! that is shipped again replaces the stored one.
+//! change out of its piece, and derives it again into a new one, if it still has a change. The
+//! commit revises what is left. It also resolves ranks again, and revises the elements that the
+//! range's ends have passed. Receivers need no rule for this: a piece that is shipped again
+//! replaces the stored one.
 //!
 //! Invariants:
 //! * An element has at most one staged change.
 //! * The producer stages no element that was noted. Any other one still has the sort key under
-//!   which it was staged, which tells its piece.
+//!   which it was staged, which identifies its piece.
 //! * A step that rewrites a piece also appends an empty one, which is never rewritten. A cluster
 //!   that misses the step thus has a gap in the pieces, and refuses the commit.
 //!
-//! The commit also resolves ranks again, and revises the elements that the range's ends have
-//! passed.
-//!
-//! A copy of a list numbers its elements afresh, which cannot be revised. After a restart it puts
-//! one new step before each old position instead, about 16 bytes, until an undisturbed copy numbers
+//! A copy of a list renumbers its elements, which cannot be revised. After a restart it puts one
+//! new step before each old position instead, about 16 bytes, until an undisturbed copy numbers
 //! them again. `LTRIM` notes only the elements that arrive within its ranges, and `LREM` those that
 //! lose its value. A store that sorts cannot be revised; its last plan uses `snapshot` instead.
 
