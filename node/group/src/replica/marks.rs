@@ -84,9 +84,8 @@ impl Group {
     pub async fn arrival(&self, request: &ArrivalRequest) -> io::Result<Arrival> {
         let (began, mut applied) = (Instant::now(), self.applied.clone());
         let is_own = request.origin.cluster == self.context.origin.cluster;
-        // A staged child lacks its inheritance, and a frozen parent does not know its children.
         let may_be_of_child = is_own && request.mark.group > self.context.group;
-        if self.is_staged() || (may_be_of_child && self.is_closed_by_split()) {
+        if self.split_gate().hides_arrival(may_be_of_child) {
             if request.wait {
                 sleep(SPLIT_PAUSE).await;
             }

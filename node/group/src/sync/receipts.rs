@@ -18,7 +18,7 @@
 //! of a namespace that was created again have other ids.
 
 use crate::context::GroupContext;
-use crate::messages::backup::SplitGate;
+use crate::messages::backup::SplitRecord;
 use crate::messages::marks::{Arrival, ArrivalRequest};
 use crate::messages::sync::VECTOR_MAX;
 use crate::messages::token::WriteMark;
@@ -26,7 +26,7 @@ use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::rollback_detection::GAPS_MAX;
 use crate::sync::rollback_detection::record::Record;
-use crate::sync::{home, incarnation, incomplete, live_set, succession};
+use crate::sync::{home, incarnation, incomplete, live_set};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::view::View;
@@ -318,10 +318,9 @@ fn quick_arrival(
     let ArrivalRequest { origin, mark, any_history, .. } = *request;
     if origin.cluster == context.origin.cluster {
         // First, because a child gets all its other rows when it opens.
-        let split = succession::own_record(view)?;
+        let split = SplitRecord::read(view)?;
         let is_ours = mark.group == context.group || split.ancestors.contains(&mark.group);
-        // The mark may be from the other side of a swap.
-        if split.gate == SplitGate::Staged || (split.gate != SplitGate::Open && !is_ours) {
+        if split.gate.hides_arrival(!is_ours) {
             return Ok(Arrival::Pending);
         }
         let is_kept = origin < context.origin

@@ -1,14 +1,30 @@
-//! A child's log continues its parent's, so a split sends no data over the links.
+//! A split replaces a Raft group with children that have new logs, for which other clusters have no
+//! replication cursor. To avoid a full sync of data that they already hold, a child's log continues
+//! its parent's, so a split sends no data over the links.
 //!
-//! The child's first batch consists of its [`Succession`]. A group that has all of the parent's log
-//! then starts the child's cursor from the parent's. Any other group asks for a full sync.
+//! In this example, west splits group 1 into 2 and 3, and one group in east has the slots of both.
+//! A cursor is shown as its watermark, the HLC timestamp up to which it has merged its source.
+//!
+//! ```text
+//!                                            east's cursors   east's watermark
+//! batch from west                             1    2    3     for west
+//! 1: its whole log, frozen at 50             50    -    -     50
+//! 2: succession (parent 1, frozen at 50)     50   50    -     50
+//! 2: its log up to 60                        50   60    -     50, as 1 stands in for 3
+//! 3: succession (parent 1, frozen at 50)     50   60   50     50
+//! 3: its log up to 80                        50   60   80     60
+//! ```
+//!
+//! A child's first batch consists of its [`Succession`]. A group that has all of the parent's log
+//! then starts the child's cursor from the parent's. Any other group asks for a full sync. East
+//! would do so with cursor 1 at 49, where it may lack writes, and also at 51, which comes from a
+//! history that west has lost.
 //!
 //! The parent's cursor stays. It stands in for the children that have none yet, and vouches for the
 //! parent's tokens.
 
 pub use crate::messages::backup::Succession;
 
-use crate::messages::backup::SplitRecord;
 use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use flotilla_base::flaws;
@@ -52,12 +68,6 @@ pub(crate) fn predecessor(
     Ok(cursor::read_one(view, parent)?.filter(is_drained).map_or(Predecessor::Missing, |it| {
         Predecessor::Parent(parent, Cursor { position: LogId::default(), slots, ..it })
     }))
-}
-
-/// The group's own part in splits, as the evaluator sees it.
-pub(super) fn own_record(view: &View<'_>) -> io::Result<SplitRecord> {
-    let record = view.get(&SplitRecord::ROW)?.map(|value| SplitRecord::decode(&value));
-    Ok(record.transpose().map_err(io::Error::other)?.unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -66,6 +66,18 @@ pub enum SplitGate {
     Frozen(Epoch),
 }
 
+impl SplitGate {
+    /// Whether the group cannot tell if it has the writes of a mark. A staged child lacks its
+    /// inheritance, and a frozen parent does not know the marks of its children.
+    pub(crate) fn hides_arrival(self, may_be_of_child: bool) -> bool {
+        match self {
+            SplitGate::Open => false,
+            SplitGate::Staged => true,
+            SplitGate::Frozen(_) => may_be_of_child,
+        }
+    }
+}
+
 /// The state of a group after a step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SplitState {

@@ -7,13 +7,14 @@
 
 use super::{HomeRow, LocalRow, Moment, Statement, has_rows};
 use crate::context::GroupContext;
+use crate::messages::backup::SplitRecord;
 use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{self, IncarnationState};
 use crate::sync::live_set::{self, LiveSet};
+use crate::sync::receipts;
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{GAPS_MAX, Gap};
-use crate::sync::{receipts, succession};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
@@ -148,7 +149,7 @@ pub(super) fn accept(
         }
     }
     let mut local = LocalRow { source: Some(cut.origin.cluster), ..LocalRow::read(view)? };
-    let mut own = succession::own_record(view)?.ancestors;
+    let mut own = SplitRecord::read(view)?.ancestors;
     own.push(context.group);
     let kept =
         watermark(&|it| it.origin.cluster == context.origin.cluster && own.contains(&it.group));

@@ -5,6 +5,7 @@ use crate::context::GroupContext;
 use crate::fuzz::sample;
 use crate::leader::Work;
 use crate::messages::backup::SplitGate;
+use crate::messages::backup::SplitRecord;
 use crate::messages::marks::{Arrival, ArrivalRequest};
 use crate::messages::sync::{Answer, BatchResult, RemoteEffect};
 use crate::messages::token::WriteMark;
