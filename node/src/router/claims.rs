@@ -157,7 +157,9 @@ impl Claimant {
                     Err(_) if was_decided => return Ok(unknown()),
                     Err(refusal) => return Ok(refusal),
                 },
-                Outcome::Unknown if writes && !was_decided => return Ok(unknown()),
+                Outcome::Unknown if writes && !was_decided => {
+                    return Ok(self.router.routes.unknown_in(self.session.namespace));
+                }
                 _ if is_answer => {}
                 Outcome::NotApplied { leader } => self.note_refusal(leader),
                 _ => self.note_refusal(None),

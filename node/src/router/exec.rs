@@ -14,7 +14,7 @@ use crate::router::claims::is_claimable;
 use crate::router::replan::retired;
 use crate::router::retry::{Decision, Retry};
 use crate::router::split::Part;
-use crate::router::{RETRY_PAUSE_MAX, Router, Target};
+use crate::router::{RETRY_PAUSE_MAX, Router, RoutingTable, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_eval::large_writes::KeyLocked;
@@ -26,7 +26,7 @@ use flotilla_group::replica::{Group, ReadError};
 use flotilla_protocol::command::{Command, Family, Flags};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
@@ -107,7 +107,8 @@ impl Router {
                 Some(AttemptResult::NotApplied(leader)) => retry.record_rejection(leader),
                 Some(AttemptResult::Outcomes(outcomes)) => {
                     let (first, was_postponed) = (replies.len(), retry.was_postponed());
-                    take(outcomes, &mut retry, parts, limits, &mut replies);
+                    let unknown_write = || self.routes.unknown_in(session.namespace);
+                    take(outcomes, &mut retry, (parts, limits), unknown_write, &mut replies);
                     if was_postponed
                         && replies.get(first).is_some_and(|reply| !reply.is_error())
                         && is_claimable(&left[0])
@@ -141,7 +142,13 @@ impl Router {
                         Err(_) if self.routes.is_retired(map, group) => return replies,
                         Err(refusal) => break refusal,
                     };
-                    take(vec![Outcome::Done(reply)], &mut retry, parts, limits, &mut replies);
+                    take(
+                        vec![Outcome::Done(reply)],
+                        &mut retry,
+                        (parts, limits),
+                        || self.routes.unknown_in(session.namespace),
+                        &mut replies,
+                    );
                     if retry.left().is_empty() {
                         return replies;
                     }
@@ -363,12 +370,12 @@ fn are_keyless_scripts(commands: &[Command]) -> bool {
 fn take(
     outcomes: Vec<Outcome>,
     retry: &mut Retry,
-    parts: &[Part<()>],
-    limits: &BatchLimits,
+    (parts, limits): (&[Part<()>], &BatchLimits),
+    unknown_write: impl Fn() -> Reply,
     replies: &mut Vec<Reply>,
 ) {
     retry.record(outcomes, |command, reply| {
-        let Some(mut reply) = reply else { return replies.push(lost(command)) };
+        let Some(mut reply) = reply else { return replies.push(lost(command, &unknown_write)) };
         if let Some(part) = parts.get(replies.len()) {
             reply = part.within_reply_limit(reply);
         }
@@ -410,9 +417,9 @@ fn moved(command: &Command, to: &str) -> Reply {
 }
 
 /// The reply to a command whose leader stopped responding.
-pub(super) fn lost(command: &Command) -> Reply {
+pub(super) fn lost(command: &Command, unknown_write: impl Fn() -> Reply) -> Reply {
     match command.spec.is_write() {
-        true => unknown(),
+        true => unknown_write(),
         // The read was batched with writes. A retry could see the writes that followed it.
         false => Reply::error("TRYAGAIN not read: the leader stopped responding; try again"),
     }
@@ -425,6 +432,22 @@ pub(super) fn unknown() -> Reply {
          may yet be: read before you retry it; with --wait-regions, \
          trust that read only if WAITDC 1 1000 then returns 1 or more",
     )
+}
+
+impl RoutingTable {
+    /// The reply to a write with [`Outcome::Unknown`]. Under `--wait-regions`, that is also what a
+    /// working leader reports for a write that no peer has confirmed.
+    pub(super) fn unknown_in(&self, namespace: NamespaceId) -> Reply {
+        if !self.forwarding.waiting_homes.lock().contains_key(&namespace) {
+            return unknown();
+        }
+        crate::server::failures::count();
+        unknown_outcome(
+            "UNKNOWN outcome: no other region confirmed this write in time, or the leader stopped \
+             responding; this command may have been applied or may yet be: read before you retry \
+             it, and trust that read only if WAITDC 1 1000 then returns 1 or more",
+        )
+    }
 }
 
 pub(super) fn try_again() -> Reply {

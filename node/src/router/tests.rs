@@ -111,8 +111,8 @@ async fn a_claim_yields_to_its_connection_although_its_deadline_has_passed() {
 
 #[test]
 fn only_writes_have_unknown_outcomes() {
-    assert!(exec::lost(&command("LPOP q")).may_have_written());
-    assert!(exec::lost(&command("GET k")).is_try_again());
+    assert!(exec::lost(&command("LPOP q"), exec::unknown).may_have_written());
+    assert!(exec::lost(&command("GET k"), exec::unknown).is_try_again());
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 //! was definitely not applied.
 
 use crate::router::commands::transfer::drop_own_database;
-use crate::router::exec::{key_locked, moved_to, try_again, unknown};
+use crate::router::exec::{key_locked, moved_to, try_again};
 use crate::router::leaders::{
     FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
 };
@@ -215,7 +215,7 @@ impl Router {
                 Outcome::Done(reply) => return (reply, release),
                 // Watching or reading twice does no harm.
                 Outcome::Unknown if !ask.writes() => {}
-                Outcome::Unknown => return (unknown(), None),
+                Outcome::Unknown => return (self.routes.unknown_in(session.namespace), None),
                 Outcome::NotApplied { leader: None } if is_pop => return (try_again(), None),
                 _ if outcome.is_postponed()
                     && self.routes.level() >= FormatLevel::SIX
