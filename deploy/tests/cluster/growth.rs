@@ -2,7 +2,7 @@
 
 mod all_clusters;
 mod clients;
-mod command;
+pub mod command;
 mod followers;
 mod from_peers;
 mod link_cost;

@@ -1,7 +1,7 @@
 //! The [`Condition`] of a namespace's copies, as far as this node sees it without PD.
 //!
-//! It is the only source for `SENTINEL`, the roles that clients see, the closing of writers and
-//! `/available?writable=1`. It is a hint: each group's write gate decides.
+//! It is the only source for `SENTINEL`, the roles that clients see, the closing of writers and the
+//! home's part in `gates`. It is a hint: each group's write gate decides.
 
 use crate::router::RoutingTable;
 use crate::router::peer_nodes::STREAM_MISSES_MAX;

@@ -32,6 +32,7 @@ mod failures;
 mod feed;
 pub(crate) mod forwarding;
 mod full_disks;
+mod gates;
 mod leaders;
 mod leases;
 mod lock_polls;

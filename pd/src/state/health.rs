@@ -127,6 +127,20 @@ impl State {
         self.live.loads.iter().filter(|(name, _)| self.report_of(name).is_some())
     }
 
+    /// The value of `Facts::closed_gates`.
+    pub(super) fn closed_gates(&self) -> BTreeMap<String, BTreeMap<String, Vec<String>>> {
+        let mut closed = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
+        for (node, load) in self.live_loads() {
+            for (gate, namespaces) in &load.closed_gates {
+                for record in namespaces.iter().filter_map(|id| self.durable.namespaces.get(id)) {
+                    let gates = closed.entry(record.info.spec.name.clone()).or_default();
+                    gates.entry(gate.clone()).or_default().push(node.clone());
+                }
+            }
+        }
+        closed
+    }
+
     /// The statuses of the replicas on live nodes, with their nodes.
     fn live_replicas(&self) -> impl Iterator<Item = (&str, &ReplicaStatus)> {
         let nodes =

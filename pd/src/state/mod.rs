@@ -457,6 +457,7 @@ impl State {
             facts.stalled.extend(is_stalled.then_some(group));
         }
         facts.staging_problems = problems.of_staging;
+        facts.closed_gates = self.closed_gates();
         facts.forwarding = self.forwarding_reports();
         facts.forwarding_problems = problems.of_forwarding;
         facts.first_local_problem = problems.first_local;

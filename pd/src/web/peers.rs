@@ -105,7 +105,7 @@ impl Peers {
         let is_new = |seen: &Option<Seen>| seen.as_ref().is_some_and(Seen::is_new);
         let _ = tokio::time::timeout(FIRST_WAIT, seen.wait_for(is_new)).await;
         let Some(seen) = peer.seen.borrow().clone().filter(Seen::is_new) else {
-            source.error = Some("its PD has not responded yet".to_owned());
+            source.error = Some("its PD does not respond: check it or the network".to_owned());
             return source;
         };
         source.error = seen.error;

@@ -1,7 +1,8 @@
 //! The sizes and loads of groups, by which PD places replicas and leaders.
 
-use crate::ids::GroupId;
+use crate::ids::{GroupId, NamespaceId};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The size and load of one replica in a heartbeat, or of a whole group in a status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -57,6 +58,9 @@ pub struct NodeLoad {
     /// Its forwarded writes; `None` unless it has forwarded any lately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forwarding: Option<Box<super::ForwardingReport>>,
+    /// By the name of a gate, the namespaces in which it refuses or holds writes at this node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub closed_gates: BTreeMap<String, Vec<NamespaceId>>,
 }
 
 /// A script that has run for a second or more. Its group takes no other write meanwhile.

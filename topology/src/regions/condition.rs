@@ -71,6 +71,14 @@ pub enum Defect {
     Incomplete,
     /// It was created with `--from-peers`, and answers `-LOADING` until they have filled it.
     Loading,
+    /// A restore into it, when it was empty, has not finished. It answers `-LOADING`.
+    RestoreLocked,
+    /// A split holds its commands.
+    SplitPaused,
+    /// A disk is below its reserve, so writes that add data are refused.
+    NoSpace,
+    /// It has exceeded its size limit, with the same effect.
+    OverLimit,
 }
 
 /// What is asked of a copy.
@@ -132,6 +140,11 @@ impl Defect {
             Defect::Opening     => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
             Defect::NoLease     => [Yes,  Yes,  Yes,  Yes,  No,   Warn, Warn, Yes],
             Defect::Unconfirmed => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
+            Defect::RestoreLocked => [Yes, Yes, Yes,  Yes,  No,   No,   Yes,  Yes],
+            // Deletes still work, or the pause is brief, so none of these is a reason to fail over.
+            Defect::SplitPaused => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
+            Defect::NoSpace     => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
+            Defect::OverLimit   => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
         };
         match question {
             Question::Intact => intact,
@@ -169,6 +182,10 @@ impl fmt::Display for Defect {
             Defect::Opening => "is not open yet",
             Defect::NoLease => "has no lease",
             Defect::Unconfirmed => "is strict, and no other region confirms its writes",
+            Defect::RestoreLocked => "answers LOADING until its restore has finished",
+            Defect::SplitPaused => "is holding commands for a split",
+            Defect::NoSpace => "is short of disk space",
+            Defect::OverLimit => "is over the size limit",
         })
     }
 }
@@ -214,6 +231,10 @@ impl Condition {
     /// Whether the copy has this defect.
     pub fn has(&self, defect: Defect) -> bool {
         self.0.iter().any(|reason| reason.defect == defect)
+    }
+
+    pub(super) fn defects(&self) -> impl Iterator<Item = Defect> {
+        self.0.iter().map(|reason| reason.defect)
     }
 
     /// The reasons for an answer that is at least this bad.

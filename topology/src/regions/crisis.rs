@@ -162,9 +162,11 @@ impl Regions<'_> {
 
     fn stopped(&self, home: ClusterId, namespace: &str) -> Option<Finding> {
         let (cause, remedy) = match self.condition(home, namespace).cause(Question::Write)? {
-            Defect::Unreported | Defect::Standby | Defect::Opening | Defect::Loading => {
-                self.awaited(home, namespace)?
-            }
+            Defect::Unreported
+            | Defect::Standby
+            | Defect::Opening
+            | Defect::Loading
+            | Defect::RestoreLocked => self.awaited(home, namespace)?,
             Defect::NoLease => self.lacks_votes(home, namespace)?,
             defect @ Defect::Unconfirmed => {
                 let cause = match self.policy_at(home, namespace).and_then(|it| it.alone_after_ms) {
@@ -345,7 +347,11 @@ impl Regions<'_> {
         let intact = all.iter().filter(|(_, defect)| defect.is_none()).count();
         let kind = if intact < 2 { CrisisKind::OneCopy } else { CrisisKind::OutOfSync };
         let cause = format!("`{}` {worst}", self.name(id));
-        Some(Finding { kind, cause, remedy: self.repair(id, namespace) })
+        let remedy = match (worst, self.home(namespace)) {
+            (Defect::Unreachable, None) => Steps::Check(self.name(id)),
+            _ => self.repair(id, namespace),
+        };
+        Some(Finding { kind, cause, remedy })
     }
 
     /// The cluster to attend to first. A rejoin needs every peer that is not fenced.

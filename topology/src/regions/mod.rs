@@ -8,6 +8,7 @@ mod after;
 mod capped_links;
 mod condition;
 mod crisis;
+mod gate;
 mod history;
 mod incomplete;
 mod loss;
@@ -25,6 +26,8 @@ pub use after::{Change, Consequence, Vote};
 pub use capped_links::cap_notices;
 pub use condition::{Answer, Condition, Defect, Question, Reason};
 pub use crisis::{Crisis, CrisisKind};
+#[doc(hidden)]
+pub use gate::Gate;
 pub use history::{AtRisk, History};
 pub use loss::Takeover;
 pub use new_copy::NotFilled;

@@ -118,6 +118,6 @@ impl Regions<'_> {
         // A failback sets the same mark as a group that has lost its history.
         let is_explained = is_fenced || it.has(Defect::Rewinding);
         it.note(Defect::LostState, !is_explained && own.cut_off_ms(id, namespace).is_some());
-        it.note(Defect::Loading, info.options.from_peers);
+        self.note_gates(it, own, info);
     }
 }

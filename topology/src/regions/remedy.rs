@@ -134,6 +134,8 @@ pub(super) enum Steps {
     /// Wait for a standby to replace this home, or else bring it back. From one side of a
     /// partition the home only seems lost, so waiting alone might never end.
     AwaitTakeover(String),
+    /// Find out whether this cluster is down or only cut off. It takes writes in that case.
+    Check(String),
     /// Move the homes to an older copy, which is the only one left.
     Fallback(Action),
     /// Each copy lacks something, so any command would give up data.
@@ -168,6 +170,7 @@ impl Steps {
         let text = match &self {
             Steps::Do(Some(name), action) => restart(name, action.as_ref()),
             Steps::AwaitTakeover(home) => await_takeover(&restart(home, None)),
+            Steps::Check(name) => format!("Check `{name}` or the network."),
             Steps::Either(name, action, other) => format!(
                 "{} To accept writes with one copy from now on, run {other}.",
                 restart(name, action.as_ref())
@@ -186,7 +189,7 @@ impl Steps {
         let (start, action, alternative) = match self {
             Steps::Do(start, action) => (start, action, None),
             Steps::Either(start, action, other) => (Some(start), action, Some(other.words())),
-            Steps::AwaitTakeover(home) => (Some(home), None, None),
+            Steps::AwaitTakeover(name) | Steps::Check(name) => (Some(name), None, None),
             Steps::Fallback(action) => (None, Some(action), None),
             Steps::Choose => (None, None, None),
         };

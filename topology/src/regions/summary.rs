@@ -1,7 +1,7 @@
 //! The three answers with which the status and the dashboard begin: where writes go, whether an
 //! acknowledged write was lost or is at risk (`loss`), and what to do (`next_step`).
 
-use super::{Crisis, CrisisKind, NextStep, Question, Regions, Takeover};
+use super::{Condition, Crisis, CrisisKind, Defect, Gate, NextStep, Question, Regions, Takeover};
 use crate::api::ClusterStatus;
 use crate::database::join_names;
 use crate::ids::ClusterId;
@@ -133,12 +133,17 @@ impl Regions<'_> {
             working.retain(|name| !crisis.namespaces.iter().any(|it| it == name));
         }
         writes.push_each(&working, |name| match self.home(name) {
-            Some(known) => vec![self.writes_to_home(known.home.cluster, name, takeovers)],
+            Some(known) => self.writes_to_home(known.home.cluster, name, takeovers),
             None => self.writes_without_home(name),
         });
     }
 
-    fn writes_to_home(&self, home: ClusterId, namespace: &str, takeovers: &[Takeover]) -> Sentence {
+    fn writes_to_home(
+        &self,
+        home: ClusterId,
+        namespace: &str,
+        takeovers: &[Takeover],
+    ) -> Vec<Sentence> {
         let name = self.name(home);
         let awaits_lease = self.policy_at(home, namespace).is_some_and(|it| it.automatic)
             && !self.facts[&home].leased.iter().any(|it| it == namespace);
@@ -147,12 +152,15 @@ impl Regions<'_> {
             None => awaits_lease.then(|| "is waiting for its lease".to_owned()),
         };
         if let Some(why) = obstacle {
-            return Sentence::new(
-                Severity::Warn,
-                "The home of",
-                format!(" is `{name}`, which {why}"),
-            );
+            let tail = format!(" is `{name}`, which {why}");
+            return vec![Sentence::new(Severity::Warn, "The home of", tail)];
         }
+        let (mut sentences, accepts) = self.closed_gates(self.statuses[&home], namespace);
+        sentences.extend(accepts.then(|| Self::open_home(&name, namespace, takeovers)));
+        sentences
+    }
+
+    fn open_home(name: &str, namespace: &str, takeovers: &[Takeover]) -> Sentence {
         let Some(Takeover { from, .. }) = takeovers.iter().find(|it| it.namespace == namespace)
         else {
             return Sentence::new(Severity::Ok, "Writes to", format!(" go to `{name}`"));
@@ -166,20 +174,61 @@ impl Regions<'_> {
     }
 
     fn writes_without_home(&self, namespace: &str) -> Vec<Sentence> {
-        let (mut working, mut failing) = (Vec::new(), Vec::new());
+        let (mut working, mut failing, mut sentences) = (Vec::new(), Vec::new(), Vec::new());
         for at in self.statuses.values() {
+            let (closed, accepts) = self.closed_gates(at, namespace);
+            sentences.extend(closed);
             match self.commits(at, namespace) {
-                Some(true) => working.push(at.map.name.as_str()),
+                Some(true) if accepts => working.push(at.map.name.as_str()),
                 Some(false) => failing.push(at.map.name.as_str()),
-                None => {}
+                Some(true) | None => {}
             }
         }
         let say = |level: Severity, head: &str, verb: &str, names: &[&str]| {
             let tail = format!(" {verb} `{}`", names.join("` and `"));
             (!names.is_empty()).then(|| Sentence::new(level, head, tail))
         };
-        let fail = say(Severity::Bad, "Some writes to", "fail in", &failing);
-        fail.into_iter().chain(say(Severity::Ok, "Writes to", "go to", &working)).collect()
+        sentences.extend(say(Severity::Bad, "Some writes to", "fail in", &failing));
+        sentences.extend(say(Severity::Ok, "Writes to", "go to", &working));
+        if self.statuses.values().any(|at| at.synced(namespace).is_some()) {
+            for id in self.clusters().into_iter().filter(|id| self.is_unreachable(*id)) {
+                let head =
+                    format!("`{}` is unreachable, and may be taking writes to", self.name(id));
+                sentences.push(Sentence::new(Severity::Warn, head, ""));
+            }
+        }
+        sentences
+    }
+
+    /// A sentence for each closed gate other than those of a home, and whether some node of the
+    /// cluster still accepts all writes.
+    fn closed_gates(&self, at: &ClusterStatus, namespace: &str) -> (Vec<Sentence>, bool) {
+        let (mut condition, mut sentences, mut accepts) = (Condition::default(), Vec::new(), true);
+        if let Some(info) = at.map.namespace_named(namespace) {
+            self.note_gates(&mut condition, at, info);
+        }
+        let full = self.closed_at(at, namespace, Gate::Disk);
+        let has_room = at.map.nodes.iter().any(|it| it.alive && !full.contains(&it.name));
+        for defect in condition.defects() {
+            let is_partial = defect == Defect::NoSpace && has_room;
+            let (level, effect) = match defect {
+                _ if is_partial => {
+                    let nodes = full.join("`, `");
+                    (Severity::Warn, format!("that add data are refused at `{nodes}`"))
+                }
+                Defect::NoSpace | Defect::OverLimit => {
+                    (Severity::Bad, "that add data are refused".to_owned())
+                }
+                Defect::SplitPaused => (Severity::Warn, "wait".to_owned()),
+                // A new copy has had no clients yet.
+                Defect::Loading => (Severity::Warn, "are refused".to_owned()),
+                _ => (Severity::Bad, "are refused".to_owned()),
+            };
+            let tail = format!(" {effect} in `{}`, which {defect}", at.map.name);
+            sentences.push(Sentence::new(level, "Writes to", tail));
+            accepts &= is_partial;
+        }
+        (sentences, accepts)
     }
 
     /// Whether all groups of a namespace, synced or not, commit. `None` if the cluster lacks it.

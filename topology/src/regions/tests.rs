@@ -1,4 +1,5 @@
 mod after;
+mod gates;
 mod new_copy;
 mod takeovers;
 
@@ -73,6 +74,17 @@ fn lose_lease(east: &mut Status) {
     east.facts.lost_leases.push(LostLease { namespace: "jobs".into(), held_ms, absent_voters });
 }
 
+fn close_gate(at: &mut Status, gate: Gate, nodes: &[&str]) {
+    let gates = at.facts.closed_gates.entry("jobs".into()).or_default();
+    gates.insert(gate.name().into(), nodes.iter().map(|it| it.to_string()).collect());
+}
+
+fn exceed_limit(at: &mut Status) {
+    let mut limit = crate::policy::SizeLimit::new(1 << 30).unwrap();
+    limit.exceeded = true;
+    at.map.namespaces[0].options.size_limit = Some(limit);
+}
+
 /// For each row: its state, the expected answers, and the condition that its cause gives east.
 macro_rules! states {
     ($east:ident, $west:ident; $($defect:ident: $answers:literal, $cause:expr;)*) => {{
@@ -113,6 +125,10 @@ fn every_state_of_a_copy_answers_every_question() {
         Opening:     "+ + + + - + + +", assign(&mut east, EAST, HomeState::Opening);
         NoLease:     "+ + + + - ? ? +", lose_lease(&mut east);
         Unconfirmed: "+ + + + - + + +", east.facts.unconfirmed.push("jobs".into());
+        RestoreLocked: "+ + + + - - + +", close_gate(&mut east, Gate::Restore, &["n1"]);
+        SplitPaused: "+ + + + ? + + +", close_gate(&mut east, Gate::Split, &["n1"]);
+        NoSpace:     "+ + + + ? + + +", close_gate(&mut east, Gate::Disk, &["n1"]);
+        OverLimit:   "+ + + + ? + + +", exceed_limit(&mut east);
         Unreachable: "- - - - - - - -", {
             east.facts.store_lost = true;
             west.links[0].state = LinkState::Disconnected;

@@ -55,8 +55,19 @@ impl Demo {
 
     /// Waits until the first node of a cluster answers a route with this status and these words.
     pub fn route_answers(&self, cluster: &str, path: &str, status: u16, words: &str) {
+        self.route_answers_at((cluster, 0), path, status, words);
+    }
+
+    /// The same for any node.
+    pub fn route_answers_at(
+        &self,
+        (cluster, node): (&str, usize),
+        path: &str,
+        status: u16,
+        words: &str,
+    ) {
         eventually(&format!("{path} of {cluster} is {status}"), || {
-            let answer = http_get(&self.address(cluster, 0, "http"), path)?;
+            let answer = http_get(&self.address(cluster, node, "http"), path)?;
             ensure(answer.0 == status && answer.1.contains(words), answer)
         });
     }

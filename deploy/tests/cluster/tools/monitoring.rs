@@ -101,6 +101,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     let demo = Demo::start(&["--load", "--rtt", "10ms"]);
     let prometheus = Prometheus::scraping(&demo);
     demo.does(&["namespace", "create", "jobs", "--home=west", "--all-clusters"]);
+    demo.does(&["namespace", "alter", "jobs", "--max-size", "1GiB", "--cluster", "east"]);
     let mut forwarding = select(Redis::new(&demo.address("east", 0, "forwarding")), "jobs");
     let mut forward = || eventually("a forwarded write", || forwarding.try_call(&["INCR", "n"]));
     forward();

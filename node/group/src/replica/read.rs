@@ -107,6 +107,11 @@ impl Reads<'_> {
 }
 
 impl Group {
+    /// Whether this replica answers `-LOADING`, because a restore has not finished.
+    pub fn has_restore_lock(&self) -> bool {
+        self.applied().backup.loading
+    }
+
     /// Answers reads from this replica's applied state, as of a barrier: all of them, or as many as
     /// [`REPLY_BYTES_MAX`] allows.
     pub async fn read(

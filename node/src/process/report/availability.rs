@@ -26,7 +26,7 @@ use axum::routing::get;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, Standing};
 use flotilla_topology::database::DEFAULT_NAMESPACE;
 use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::regions::{Defect, Question};
+use flotilla_topology::regions::{Answer, Defect, Question};
 use probe::Probes;
 use rule::Duty;
 use serde::Deserialize;
@@ -65,6 +65,9 @@ enum Writable {
     Optional,
     #[serde(rename = "1", alias = "true")]
     Required,
+    /// Also those that add data, and without the pause of a split.
+    #[serde(rename = "all")]
+    All,
 }
 
 /// The parameters of `/available`. A misspelt one must not pass for the default.
@@ -143,7 +146,7 @@ async fn database_available(
         writable: check.writable.unwrap_or(implied),
     };
     match check.extend_check.as_deref() {
-        None if check.writable != Some(Writable::Required) => node.answer(None).await,
+        None if check.writable.unwrap_or_default() == Writable::Optional => node.answer(None).await,
         None | Some("lag") => node.answer(Some(lag)).await,
         Some(_) => refusal(StatusCode::BAD_REQUEST, "extend_check must be `lag`"),
     }
@@ -157,7 +160,8 @@ impl Availability {
     /// The answer of `/ready`, and with a `check` also of the lag and the home.
     async fn answer(&self, check: Option<Check>) -> Response {
         let used = check.as_ref().and_then(|check| check.namespace.as_deref());
-        let mut faults = Vec::from_iter(self.loading(used.unwrap_or(DEFAULT_NAMESPACE)));
+        let writable = check.as_ref().map(|check| check.writable).unwrap_or_default();
+        let (mut faults, warnings) = self.gates(used.unwrap_or(DEFAULT_NAMESPACE), writable).await;
         if let Some((check, map)) = check.zip(self.keeper.routes.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
@@ -168,39 +172,59 @@ impl Availability {
             }
             namespaces.retain(|info| info.spec.synced && !info.options.from_peers);
             faults.extend(self.lagging(&map, &namespaces, &check).await);
-            if check.writable == Writable::Required {
-                faults.extend(self.unwritable(check.namespace.as_deref()));
-            }
         }
         let mut health = self.keeper.readiness();
         health.ok &= faults.is_empty();
         if let Some(reasons) = health.details.get_mut("reasons").and_then(|it| it.as_array_mut()) {
             reasons.extend(faults.into_iter().map(Into::into));
         }
+        if !warnings.is_empty() {
+            health.details.insert("warnings".to_owned(), warnings.into());
+        }
         let status = if health.ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
         (status, Json(health)).into_response()
     }
 
-    /// The fault of a new copy. It does not concern the clients of other namespaces.
-    fn loading(&self, name: &str) -> Option<String> {
-        let map = self.keeper.routes.map()?;
-        let is_loading = map.namespace_named(name)?.options.from_peers;
-        is_loading.then(|| format!("namespace `{name}` answers LOADING until peers have filled it"))
+    /// The closed gates of one namespace: those that fail the check, and those that only limit its
+    /// writes. They do not concern the clients of other namespaces.
+    async fn gates(&self, name: &str, writable: Writable) -> (Vec<String>, Vec<String>) {
+        let (mut faults, mut warnings) = (Vec::new(), Vec::new());
+        let Some(map) = self.keeper.routes.map() else { return (faults, warnings) };
+        let Some(info) = map.namespace_named(name) else {
+            let is_needed = writable != Writable::Optional;
+            faults.extend(is_needed.then(|| format!("there is no namespace `{name}`")));
+            return (faults, warnings);
+        };
+        for defect in self.keeper.routes.closed_gates(&map, info).await {
+            let is_limited = defect.answer(Question::Write) == Answer::Warn;
+            let fails = match writable {
+                Writable::Optional => matches!(defect, Defect::Loading | Defect::RestoreLocked),
+                Writable::Required => !is_limited,
+                Writable::All => true,
+            };
+            if fails || is_limited {
+                let lines = if fails { &mut faults } else { &mut warnings };
+                lines.push(format!("namespace `{name}` {}", self.effect(&map, info, defect)));
+            }
+        }
+        (faults, warnings)
     }
 
-    /// Why this cluster takes no writes to a namespace, or to `default` if none is named.
-    fn unwritable(&self, namespace: Option<&str>) -> Option<String> {
-        let (map, name) = (self.keeper.routes.map()?, namespace.unwrap_or(DEFAULT_NAMESPACE));
-        let Some(info) = map.namespace_named(name) else {
-            return Some(format!("there is no namespace `{name}`"));
-        };
-        let (home, condition) = self.keeper.routes.condition(&map, info)?;
-        let why = match (condition.obstacle(Question::Write)?, map.peer(home)) {
-            (Defect::Standby, Some(peer)) => format!("its home is `{}`", peer.name),
-            (Defect::Opening, _) => "its home is not open yet".to_owned(),
-            (defect, _) => format!("this cluster {defect}"),
-        };
-        Some(format!("namespace `{name}` takes no writes here: {why}"))
+    /// What a closed gate does to a namespace, and why.
+    fn effect(&self, map: &ClusterMap, info: &NamespaceInfo, defect: Defect) -> String {
+        let home = || map.peer(self.keeper.routes.condition(map, info)?.0);
+        match defect {
+            Defect::Loading => "answers LOADING until peers have filled it".to_owned(),
+            Defect::RestoreLocked | Defect::SplitPaused => defect.to_string(),
+            Defect::NoSpace | Defect::OverLimit => {
+                format!("refuses writes that add data: this cluster {defect}")
+            }
+            Defect::Standby if let Some(peer) = home() => {
+                format!("takes no writes here: its home is `{}`", peer.name)
+            }
+            Defect::Opening => "takes no writes here: its home is not open yet".to_owned(),
+            defect => format!("takes no writes here: this cluster {defect}"),
+        }
     }
 
     /// One line for each live peer that this cluster is too far behind.
