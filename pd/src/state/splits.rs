@@ -276,6 +276,7 @@ impl State {
     }
 
     fn store_split(&mut self, staging: NamespaceId, mut split: Split, phase: SplitPhase) {
+        assert!(split.phase != SplitPhase::Swapped, "a swap is final");
         split.phase = phase;
         let record = self.durable_mut().namespaces.get_mut(&staging);
         record.expect("a split is read from this record").info.options.split = Some(split);

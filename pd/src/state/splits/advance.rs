@@ -22,6 +22,7 @@ const PEER_RTT_DEFAULT_MS: u64 = 200;
 /// A longer configured round trip does not extend a pause further.
 const PEER_RTT_MAX_MS: u64 = 2_000;
 
+#[derive(Debug)]
 enum Transition {
     Resume,
     Swap,
@@ -82,6 +83,15 @@ impl State {
         }
         let due = self.splits().find_map(|(id, it)| Some((id, it, self.due_transition(id, it)?)));
         let Some((staging, split, transition)) = due else { return };
+        let is_due = match transition {
+            Transition::Resume | Transition::Swap => split.phase == SplitPhase::Pausing,
+            // Before the swap, the old groups are the only copy. Afterwards, the new ones are.
+            Transition::DropParents => split.phase == SplitPhase::Swapped,
+            Transition::DropSpoiledChildren | Transition::Halt(_) => {
+                split.phase != SplitPhase::Swapped
+            }
+        };
+        assert!(is_due, "{transition:?} does not follow from {split:?}");
         match transition {
             Transition::Resume => self.store_split(staging, split, SplitPhase::Copying),
             Transition::Swap => self.swap_groups(staging, split),

@@ -291,6 +291,13 @@ fn settle_inheriting(
             local.trusted_at = moment.now;
         }
     }
+    let before = known.as_ref().map(|known| known.statement.home);
+    debug_assert!(before <= Some(row.statement.home), "rule 1: assignments only grow");
+    if row.is_open(own.incarnation) {
+        debug_assert!(row.statement.home.cluster == own.cluster, "rule 2: only the home opens");
+        debug_assert!(!local.is_cut_off(), "rule 6: a group that has cut itself off is closed");
+        debug_assert!(!is_incomplete, "rule 9: a group that has lost rows is closed");
+    }
     if local != known_local && moment.level >= FormatLevel::THREE {
         local.write(view);
     }
