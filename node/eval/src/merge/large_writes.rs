@@ -14,7 +14,7 @@
 use crate::merge::{Losers, join_staged};
 use crate::notify::{Class, merged};
 use crate::txn::installs::{installs_in, installs_of};
-pub use crate::txn::plan::{KeyLocked, Plan, StepLimits};
+pub use crate::txn::plan::{KeyLocked, Plan, Refusal, StepLimits};
 use crate::txn::{EvalContext, Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::staged::{Change, Install, Staged, WriteId, decode_piece, encode_piece};

@@ -177,6 +177,15 @@ enum Failure {
     Refused(Reply),
 }
 
+/// Why a large command has failed for good.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// Only the node can name the disk.
+    DiskFull,
+    /// The error reply.
+    Error(&'static str),
+}
+
 /// A large command before its commit.
 pub struct Plan {
     /// The keys that it reads, with their types and key tombstones when it began.
@@ -292,15 +301,15 @@ impl Plan {
     }
 
     /// If the command must not start again: its error, unless it fits one entry.
-    pub fn refusal(&self) -> Option<&'static str> {
+    pub fn refusal(&self) -> Option<Refusal> {
         match self.failure.as_ref()? {
-            Failure::Outdated => (self.restarts >= RESTARTS_MAX).then_some(
+            Failure::Outdated => (self.restarts >= RESTARTS_MAX).then_some(Refusal::Error(
                 "TRYAGAIN not applied: the keys that this large command reads keep changing",
-            ),
-            Failure::DiskFull => Some(crate::admission::DISK_FULL),
-            Failure::HoldsTooMuch => {
-                Some("ERR this command would hold more than 128 MiB of stored data in memory")
-            }
+            )),
+            Failure::DiskFull => Some(Refusal::DiskFull),
+            Failure::HoldsTooMuch => Some(Refusal::Error(
+                "ERR this command would hold more than 128 MiB of stored data in memory",
+            )),
             Failure::Refused(_) => None,
         }
     }

@@ -9,10 +9,8 @@ mod in_place;
 pub(super) mod staged;
 
 use super::script::libraries::StoredLibrary;
-use super::{Leader, LeaderClock, Work};
+use super::{Leader, LeaderClock};
 use crate::messages::backup::{Answer, Definitions, DeletionNote, HOLDS_MAX, Hold, Progress, Step};
-use crate::messages::exec::Outcome;
-use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
 use bytes::Bytes;
 use flotilla_base::text::printable;
@@ -41,22 +39,6 @@ fn quote(key: &[u8]) -> String {
 }
 
 impl Leader {
-    /// Answers the work that a group refuses during a restore, and returns any other.
-    #[cold]
-    pub(super) fn admit_while_loading(&self, work: Work) -> Option<Work> {
-        match work {
-            Work::Ask { ask: Ask::Backup(_) | Ask::Events(None), .. } => return Some(work),
-            Work::Exec { commands, answer } => {
-                let _ = answer.send(vec![Outcome::Done(loading()); commands.len()]);
-            }
-            Work::Ask { answer, .. } => drop(answer.send(vec![Outcome::Done(loading())])),
-            // The node asks again, so sync starts once the restore has ended.
-            Work::SwitchOn { .. } => work.refuse(None, self.run.term),
-            _ => return Some(work),
-        }
-        None
-    }
-
     /// Evaluates a step. The reply is an encoded [`Answer`].
     pub(super) fn backup_step(
         &mut self,

@@ -5,7 +5,7 @@
 //! that only waits for one gets `-TRYAGAIN`, and is not applied. If the leader has not answered at
 //! all by then, the reply is `-UNKNOWN`, and it takes a resend to run a large command.
 
-use super::home::Admission;
+use super::admission::Admission;
 use super::lock_polls::Obstacle;
 use super::resends::{Fingerprint, Stage};
 use super::{Leader, LeaderClock};
@@ -67,13 +67,10 @@ impl Leader {
         (request, claim): (&Claimed, &Claim),
     ) -> io::Result<()> {
         let may_write = claim.may_write() && !self.resends.is_committed(claim.id);
-        let mut admission = Admission::Evaluate;
-        if may_write && self.gate.is_closed() {
-            admission = self.admit_closed((job, 0), request.commands());
-        }
-        if may_write && admission == Admission::Evaluate {
-            admission = self.admit_to_disk((job, 0), request.commands());
-        }
+        let admission = match may_write {
+            true => self.admit_commands((job, 0), request.commands()),
+            false => Admission::Evaluate,
+        };
         let progress = match (admission, claim.client) {
             (Admission::NotApplied, _) => return Ok(()),
             (Admission::Refused, _) => {

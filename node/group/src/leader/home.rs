@@ -11,22 +11,20 @@
 //! even if it changes nothing. An open group holds its reply (`replica::lease`). A closed one does
 //! not evaluate it while such a write may exist.
 
-use super::blocking::{WAIT_MAX, Wait, WaitResult};
+use super::admission::may_write_keys;
+use super::blocking::WAIT_MAX;
 use super::{Leader, LeaderClock, Work};
-use crate::messages::script::Seal;
 use crate::messages::transaction::Ask;
-use crate::proposer::{EntryOutcome, JobId};
+use crate::proposer::EntryOutcome;
 use crate::sync::home::guard::{self, Guarded};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{self, HomeRow, LocalRow, Moment, Statement};
 use crate::sync::incomplete;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_eval::StreamWait;
 use flotilla_eval::admission::{no_lease, no_region, read_only};
 use flotilla_failover::timing::COLD_START_HOLD_MS;
 use flotilla_model::view::{Rows, View};
-use flotilla_model::{Parts, Type, keys};
-use flotilla_protocol::command::{Command, Family, Flags, Id};
+use flotilla_model::{Parts, keys};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{Home, NamespaceHome};
 use flotilla_topology::policy::FormatLevel;
@@ -75,30 +73,16 @@ pub enum LeaseState {
     Unconfirmed,
 }
 
-/// What a closed group does with a request.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Admission {
-    Evaluate,
-    /// Its error reply has been recorded.
-    Refused,
-    NotApplied,
-}
-
-fn writes_keys(command: &Command) -> bool {
-    let defines = command.spec.family == Family::Scripting || command.spec.id == Id::FtCreate;
-    command.spec.flags.has(Flags::WRITE) && !defines
-}
-
-pub(super) fn may_write_keys(command: &Command) -> bool {
-    let spec = command.spec;
-    let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
-    writes_keys(command) || (is_script && !spec.flags.has(Flags::READONLY))
-}
-
-/// Whether a group that refuses writes refuses this command without evaluating it.
-fn needs_open_home(command: &Command) -> bool {
-    writes_keys(command)
-        || (may_write_keys(command) && Seal::of(command).is_some_and(|seal| seal.needs_open_home))
+/// Whether a group's home lets clients write, or else why not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HomeAccess {
+    /// The group is an open home, or has no home.
+    Open,
+    Elsewhere,
+    Opening,
+    AwaitedLease,
+    LostLease,
+    Unconfirmed,
 }
 
 /// Whether work may change keys, so that its reply is an acknowledgement.
@@ -130,8 +114,17 @@ impl WriteGate {
         self.home
     }
 
-    fn refuses(&self) -> bool {
-        self.refusal.is_some() || matches!(self.lease, LeaseState::Lost | LeaseState::Unconfirmed)
+    /// A refusal comes before a reason to wait.
+    #[inline]
+    pub(super) fn access(&self) -> HomeAccess {
+        match self.lease {
+            _ if self.refusal.is_some() => HomeAccess::Elsewhere,
+            LeaseState::Lost => HomeAccess::LostLease,
+            LeaseState::Unconfirmed => HomeAccess::Unconfirmed,
+            _ if self.closed => HomeAccess::Opening,
+            LeaseState::Awaited => HomeAccess::AwaitedLease,
+            LeaseState::Held => HomeAccess::Open,
+        }
     }
 
     /// Holds the writes of an open home, which may have been replaced or restored while it was down.
@@ -162,11 +155,6 @@ impl WriteGate {
         self.refusal.is_some()
     }
 
-    /// The error for a write, if another cluster is the home or the lease is lost.
-    pub(super) fn refusal_of(&self, command: &Command) -> Option<Reply> {
-        (self.refuses() && needs_open_home(command)).then(|| self.refuse())
-    }
-
     /// Counts a refusal, and returns its error.
     pub(super) fn refuse(&self) -> Reply {
         metrics::counter!("flotilla_home_refused_writes_total").increment(1);
@@ -181,6 +169,7 @@ impl WriteGate {
 
     /// Records the group's clock after work that may have written.
     pub(super) fn note_write(&mut self, clock: Hlc) {
+        debug_assert!(clock >= self.last_write, "the clock of a proposer never goes back");
         self.last_write = clock;
     }
 }
@@ -196,6 +185,14 @@ impl Leader {
         let is_open = row.is_open(own.incarnation) || opens_early;
         let held_until = self.gate.held_until.filter(|_| is_open);
         let closed = !is_open || held_until.is_some();
+        debug_assert!(
+            is_here || closed,
+            "a group is open only under an assignment to its own cluster"
+        );
+        debug_assert!(
+            self.gate.home <= Some(home),
+            "a group never returns to an earlier assignment"
+        );
         if (self.gate.home, self.gate.closed) != (Some(home), closed) {
             let (group, name, epoch) = (self.context.group, &row.statement.name, home.epoch);
             tracing::info!(%group, home = %name, epoch, open = !closed, "following the home");
@@ -234,6 +231,7 @@ impl Leader {
 
     /// Call it before each piece of work while the group is [`guarded`](Leader::guarded).
     pub(crate) fn set_lease(&mut self, lease: LeaseState) {
+        assert!(self.gate.is_guarded(), "only an open automatic home has a lease");
         self.gate.lease = lease;
     }
 
@@ -344,69 +342,6 @@ impl Leader {
         })?;
         self.close();
         self.reload_home(rows, clock)
-    }
-
-    /// Decides about commands that run together in a closed group, as item `index` of a job.
-    #[cold]
-    pub(super) fn admit_closed<'c>(
-        &mut self,
-        (job, index): (JobId, usize),
-        commands: impl IntoIterator<Item = &'c Command>,
-    ) -> Admission {
-        let mut commands = commands.into_iter();
-        if !self.gate.refuses() {
-            let waits = commands.any(may_write_keys);
-            return if waits { Admission::NotApplied } else { Admission::Evaluate };
-        }
-        let Some(refusal) = commands.find_map(|command| self.gate.refusal_of(command)) else {
-            return Admission::Evaluate;
-        };
-        self.record_refusal((job, index), refusal)
-    }
-
-    pub(super) fn record_refusal(
-        &mut self,
-        (job, index): (JobId, usize),
-        refusal: Reply,
-    ) -> Admission {
-        self.run.record(job, index, refusal);
-        self.run.add(job, index, None, false);
-        Admission::Refused
-    }
-
-    /// The same for a transaction, which is refused as a whole, or a step of a transfer.
-    #[cold]
-    pub(super) fn admit_ask_closed(
-        &mut self,
-        rows: &dyn Rows,
-        job: JobId,
-        ask: &Ask,
-    ) -> io::Result<Admission> {
-        Ok(match ask {
-            Ask::Transact(transaction) => self.admit_closed((job, 0), transaction.commands()),
-            Ask::WriteAndWatch(command) => self.admit_closed((job, 0), [command]),
-            Ask::Transfer(..) if self.is_closed_unconfirmed(rows)? => match self.gate.refuses() {
-                true => self.record_refusal((job, 0), self.gate.refuse()),
-                false => Admission::NotApplied,
-            },
-            _ => Admission::Evaluate,
-        })
-    }
-
-    /// Turns away a client that waits in order to write, if the group is closed. Outside the home
-    /// it is woken, and so gets the error. In a home that is not open yet it polls again later.
-    pub(super) fn refuse_wait(&self, wait: &Wait) -> Option<WaitResult> {
-        if !self.gate.is_closed() {
-            return None;
-        }
-        let first_condition = || StreamWait::decode(wait.keys.get(wait.keys.len() / 2)?);
-        let writes =
-            wait.ty != Type::Stream || matches!(first_condition()?, StreamWait::Undelivered(_));
-        let key = wait.keys.first().filter(|_| writes)?;
-        Some(match self.gate.refusal {
-            Some(_) => WaitResult::Ready(key.clone()),
-            None => WaitResult::NotLeader { leader: None },
-        })
     }
 }
 

@@ -14,7 +14,7 @@ impl Leader {
     ) -> io::Result<()> {
         self.maintenance.indexing = false;
         let has_none = !View::new(rows, &mut self.run.overlay).may_have_indexes();
-        if has_none || self.loading || self.run.is_stopped() {
+        if has_none || self.restore_lock || self.run.is_stopped() {
             return Ok(());
         }
         let at = self.next_context(rows, clock, false)?;

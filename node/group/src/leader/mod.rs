@@ -41,8 +41,9 @@ pub use script::libraries::library_code;
 pub use script::versions;
 
 use crate::context::{GroupContext, eval_context};
+use crate::leader::admission::Admission;
 use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
-use crate::leader::home::{Admission, WriteGate};
+use crate::leader::home::WriteGate;
 use crate::leader::maintenance::Maintenance;
 use crate::messages::claim::{Claim, Claimed};
 use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
@@ -57,7 +58,7 @@ use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{batch, cursor, enable, incarnation, incomplete, lost_histories, reconcile};
-use flotilla_eval::admission::DISK_FULL;
+use flotilla_eval::large_writes::Refusal;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
@@ -66,7 +67,7 @@ use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Control, Sandbox};
 use flotilla_topology::api::NamespaceHome;
-use flotilla_topology::policy::{DiskRoom, Policy};
+use flotilla_topology::policy::Policy;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -245,7 +246,7 @@ pub struct Leader {
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanCache,
     /// A restore is loading, so client commands are refused.
-    loading: bool,
+    restore_lock: bool,
     pub(crate) split: split::Splitting,
     pub(crate) large: large::LargeCommands,
     pub(crate) resends: resends::Resends,
@@ -273,7 +274,7 @@ impl Leader {
             scripts: Arc::default(),
             mixed_scripts: Arc::default(),
             marks: ScanCache::default(),
-            loading: false,
+            restore_lock: false,
             split: Default::default(),
             large: Default::default(),
             resends: Default::default(),
@@ -303,24 +304,13 @@ impl Leader {
         &mut self,
         rows: &dyn Rows,
         clock: LeaderClock,
-        mut work: Work,
+        work: Work,
         claim: Option<&Claim>,
     ) -> io::Result<()> {
         if self.split.is_closed() {
             self.follow_split(rows, clock)?;
-            if !self.split.admits(&work) {
-                work.refuse(None, self.run.term);
-                return Ok(());
-            }
         }
-        if self.loading {
-            let Some(admitted) = self.admit_while_loading(work) else { return Ok(()) };
-            work = admitted;
-        }
-        if self.policy.disk != DiskRoom::Enough {
-            let Some(admitted) = self.admit_merge_to_disk(work) else { return Ok(()) };
-            work = admitted;
-        }
+        let Some(work) = self.admit(work) else { return Ok(()) };
         self.large.note_arrival(&work);
         let is_tracked = self.gate.tracks(&work) && claim.is_none_or(Claim::may_write);
         match (work, claim) {
@@ -433,14 +423,7 @@ impl Leader {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // the remaining commands are not applied, and will be retried
             }
-            let mut admission = Admission::Evaluate;
-            if self.gate.is_closed() {
-                admission = self.admit_closed((job, index), [command]);
-            }
-            if admission == Admission::Evaluate {
-                admission = self.admit_to_disk((job, index), [command]);
-            }
-            match admission {
+            match self.admit_commands((job, index), [command]) {
                 Admission::Evaluate => {}
                 Admission::Refused => continue,
                 Admission::NotApplied => break,
@@ -521,10 +504,10 @@ impl Leader {
             if plan.has_failed() {
                 View::new(rows, &mut self.run.overlay).delete_range(plan.id().pieces());
             }
-            refusal = match plan.refusal() {
-                Some(DISK_FULL) => Some(self.no_space()),
-                line => line.map(Reply::error),
-            };
+            refusal = plan.refusal().map(|refusal| match refusal {
+                Refusal::DiskFull => self.no_space(),
+                Refusal::Error(line) => Reply::error(line),
+            });
         }
         let (proposer, stamp) = (&mut self.run, at.stamp);
         let (stored, rows) = (rows, MeteredRows::new(rows));
@@ -690,7 +673,14 @@ impl Leader {
             return;
         }
         self.withhold_events();
+        // The entry of the freeze itself may hold the writes before it.
+        let is_frozen = self.split.is_frozen();
+        let stays_frozen = std::mem::replace(&mut self.split.was_frozen, is_frozen) && is_frozen;
         if let Some(proposal) = self.run.close() {
+            assert!(
+                !stays_frozen || !split::writes_keys(&proposal),
+                "a frozen parent writes no key, because its children would lack the write"
+            );
             let bytes = proposal.bytes.len();
             metrics::histogram!("flotilla_entry_bytes").record(bytes as f64);
             if bytes > PROPOSAL_BYTES_MAX {

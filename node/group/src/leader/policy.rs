@@ -35,7 +35,7 @@ impl Leader {
     pub fn load_settings(&mut self, rows: &dyn Rows) -> io::Result<()> {
         self.policy.events = notify::read_setting(&View::new(rows, &mut self.run.overlay))?;
         let progress = Progress::read(&View::new(rows, &mut self.run.overlay))?;
-        self.loading = progress.is_some_and(|progress| progress.loading);
+        self.restore_lock = progress.is_some_and(|progress| progress.loading);
         self.split.record = SplitRecord::read(&View::new(rows, &mut self.run.overlay))?;
         self.set_policy(self.policy);
         Ok(())

@@ -1,4 +1,4 @@
-//! What a leader refuses when disks are nearly full.
+//! What a leader needs to know of full disks. `admission` has the table of what it refuses.
 //!
 //! Routers refuse most such writes. The leader decides too, because a router may know less, and
 //! because the writes of other clusters pass no router.
@@ -7,22 +7,17 @@
 //! other's last writes, and then the deletes and watermarks that come after them. A full sync goes
 //! on to a quarter: it brings a region the deletes without the backlog that did not fit.
 
-use super::home::{Admission, may_write_keys};
-use super::{Leader, Work};
-use crate::messages::sync::{Answer, RemoteBatch};
-use crate::messages::transaction::Ask;
-use crate::proposer::JobId;
-use crate::sync::full::import_request::StateStep;
+use super::Leader;
+use crate::messages::sync::RemoteBatch;
 use flotilla_base::codec::Decoder;
-use flotilla_eval::admission::{adds_data, admit_explained, no_space};
+use flotilla_eval::admission::{admit_explained, no_space};
 use flotilla_model::Effect;
-use flotilla_protocol::command::{Command, Family};
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::{DiskLevel, DiskRoom};
-use flotilla_topology::refusal;
+use flotilla_topology::policy::{DiskLevel, DiskRoom, Policy};
 
 /// Messages and home statements are no effects, and store next to nothing.
-fn batch_adds_data(batch: &RemoteBatch) -> bool {
+pub(super) fn batch_adds_data(batch: &RemoteBatch) -> bool {
     let decoded = batch.effects.iter().map(|it| Effect::from_wire(&mut Decoder::shared(&it.body)));
     decoded.flatten().any(|effect| effect.adds_data())
 }
@@ -30,9 +25,10 @@ fn batch_adds_data(batch: &RemoteBatch) -> bool {
 impl Leader {
     /// Checks a command of a script against the policy. As for a plain write, only the voters'
     /// disks can refuse it.
-    pub(super) fn admit(&self, command: &Command) -> Result<(), Reply> {
+    pub(super) fn admit_call(&self, command: &Command) -> Result<(), Reply> {
         let space_error = || self.space_error.clone();
-        if self.policy.own_disk < DiskLevel::BelowReserve || !self.voters_have_room() {
+        let Policy { own_disk, voters_disk, .. } = self.policy;
+        if own_disk < DiskLevel::BelowReserve || voters_disk >= DiskLevel::BelowReserve {
             return admit_explained(&self.policy, command, space_error);
         }
         let mut policy = self.policy;
@@ -40,77 +36,21 @@ impl Leader {
         admit_explained(&policy, command, space_error)
     }
 
-    fn voters_have_room(&self) -> bool {
-        self.policy.voters_disk < DiskLevel::BelowReserve
-    }
-
     /// The refusal of a write while the policy lacks space.
     pub(super) fn no_space(&self) -> Reply {
         no_space(&self.policy, self.space_error.clone())
-    }
-
-    /// Whether the disks allow commands that run as one.
-    pub(super) fn admit_to_disk<'c>(
-        &mut self,
-        at: (JobId, usize),
-        commands: impl IntoIterator<Item = &'c Command>,
-    ) -> Admission {
-        // Where the voters lack room, the commands of a script are refused one by one.
-        let may_add = |it: &Command| {
-            adds_data(it)
-                || (self.voters_have_room()
-                    && it.spec.family == Family::Scripting
-                    && may_write_keys(it))
-        };
-        if self.policy.disk == DiskRoom::Enough || !commands.into_iter().any(may_add) {
-            Admission::Evaluate
-        } else if !self.voters_have_room() {
-            self.record_refusal(at, self.no_space())
-        } else if self.policy.own_disk >= DiskLevel::BelowHalf {
-            // The node is transferring its leadership to a voter with room.
-            Admission::NotApplied
-        } else {
-            Admission::Evaluate
-        }
-    }
-
-    /// The same for a transaction, or a step of a transfer.
-    pub(super) fn admit_ask_to_disk(&mut self, job: JobId, ask: &Ask) -> Admission {
-        match ask {
-            Ask::Transact(transaction) => self.admit_to_disk((job, 0), transaction.commands()),
-            Ask::WriteAndWatch(command) => self.admit_to_disk((job, 0), [command]),
-            _ => Admission::Evaluate,
-        }
-    }
-
-    /// Refuses the writes of another cluster if they do not fit, and returns all other work.
-    #[cold]
-    pub(super) fn admit_merge_to_disk(&self, work: Work) -> Option<Work> {
-        let level = self.policy.own_disk.max(self.policy.voters_disk);
-        match work {
-            Work::Remote { batch, answer }
-                if level >= DiskLevel::BelowHalf && batch_adds_data(&batch) =>
-            {
-                drop(answer.send(Answer::Refused { reason: refusal::disk_full() }));
-            }
-            Work::State { request, answer }
-                if level >= DiskLevel::BelowQuarter
-                    && !matches!(request.step, StateStep::Close { .. }) =>
-            {
-                drop(answer.send(Answer::Refused { reason: refusal::disk_full() }));
-            }
-            work => return Some(work),
-        }
-        None
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::leader::Work;
     use crate::messages::exec::Outcome;
+    use crate::messages::sync::Answer;
     use crate::testing::{Solo, command, remote_batch};
     use DiskLevel::{AboveReserve, BelowHalf, BelowReserve};
+    use flotilla_topology::refusal;
     use tokio::sync::oneshot;
 
     #[test]

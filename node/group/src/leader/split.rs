@@ -11,16 +11,17 @@ mod synced;
 #[cfg(test)]
 mod tests;
 
-use super::{Leader, LeaderClock, Work};
+use super::{Leader, LeaderClock};
 use crate::messages::backup::{
     Answer, CopyLoss, Hold, InPlaceRun, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep,
-    Step, inherited_rows,
+    inherited_rows,
 };
-use crate::messages::transaction::Ask;
+use crate::proposer::Proposal;
 use crate::sync::incomplete::tombstones::LostTombstones;
 use bytes::Bytes;
 use flotilla_eval::copied;
 use flotilla_model::Parts;
+use flotilla_model::entry::Entry;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::api::{SplitOrder, SplitRole};
 use flotilla_topology::ids::Epoch;
@@ -46,6 +47,8 @@ pub(crate) struct Splitting {
     /// The row, including pending writes.
     pub(super) record: SplitRecord,
     freeze_refused: Option<Instant>,
+    /// The group was frozen when it closed its last entry.
+    pub(super) was_frozen: bool,
 }
 
 impl Splitting {
@@ -59,7 +62,7 @@ impl Splitting {
         self.record.gate == SplitGate::Staged
     }
 
-    fn is_frozen(&self) -> bool {
+    pub(super) fn is_frozen(&self) -> bool {
         matches!(self.record.gate, SplitGate::Frozen(_))
     }
 
@@ -67,20 +70,6 @@ impl Splitting {
     pub(super) fn awaits_freeze(&self, now: Instant) -> bool {
         self.record.followed.is_some()
             && self.freeze_refused.is_some_and(|then| now < then + FREEZE_WAIT)
-    }
-
-    /// Whether the gate lets this work pass.
-    pub(super) fn admits(&self, work: &Work) -> bool {
-        match work {
-            Work::Ask { ask: Ask::Backup(step), .. } => match **step {
-                Step::Split(_) => true,
-                Step::Hold(_) | Step::Release { .. } => !self.is_staged(),
-                _ => !self.is_closed(),
-            },
-            // A frozen parent's log is still shipped.
-            Work::LinkFloor { .. } | Work::Announce { .. } => !self.is_staged(),
-            _ => !self.is_closed(),
-        }
     }
 
     fn order(&self) -> Option<SplitOrder> {
@@ -94,6 +83,11 @@ impl Splitting {
 
 fn is_copied(order: SplitOrder) -> bool {
     matches!(order.role, SplitRole::Copying | SplitRole::Pausing(_))
+}
+
+/// Whether an entry changes the rows of any key.
+pub(super) fn writes_keys(proposal: &Proposal) -> bool {
+    Entry::decode(&proposal.bytes).is_ok_and(|entry| entry.header.slots.is_some())
 }
 
 /// Whether PD has swapped, by the order of a child.
@@ -168,6 +162,9 @@ impl Leader {
     }
 
     fn close_gate(&mut self, rows: &dyn Rows, gate: SplitGate) {
+        assert!(!self.split.is_staged(), "only a swap ends the staging of a child");
+        let has_opened = self.split.record.lineage.is_some();
+        assert!(gate != SplitGate::Staged || !has_opened, "an opened child is never staged again");
         self.change_split(rows, |record| record.gate = gate);
         self.end_waits();
         self.run.overlay.waited = Default::default();
@@ -240,7 +237,7 @@ impl Leader {
             SplitGate::Frozen(_) | SplitGate::Staged => return Ok(Answer::Gone),
             SplitGate::Open => {
                 let in_place = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;
-                if self.loading || in_place.progress.loading {
+                if self.restore_lock || in_place.progress.loading {
                     let reason = "a restore into it has not finished: split it afterwards";
                     return Ok(Answer::Refused(reason.to_owned()));
                 }
@@ -270,6 +267,7 @@ impl Leader {
     }
 
     fn frozen_state(&mut self, rows: &dyn Rows, clock: LeaderClock) -> io::Result<Answer> {
+        assert!(self.split.is_frozen(), "only the state of a frozen parent is final");
         let inherited = self.inheritance(rows, clock)?;
         let frozen = self.run.synced(&self.context, rows)?.is_on().then_some(inherited.clock);
         let inheritance = Some(inherited.encode());

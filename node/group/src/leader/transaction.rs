@@ -13,7 +13,7 @@
 mod flush;
 mod timer;
 
-use crate::leader::home::Admission;
+use crate::leader::admission::Admission;
 use crate::leader::resends::Fingerprint;
 use crate::leader::script::Ended;
 use crate::leader::{Leader, LeaderClock};
@@ -163,10 +163,7 @@ impl Leader {
         ask: &Ask,
         job: JobId,
     ) -> io::Result<()> {
-        if self.gate.is_closed() && self.admit_ask_closed(rows, job, ask)? != Admission::Evaluate {
-            return Ok(());
-        }
-        if self.admit_ask_to_disk(job, ask) != Admission::Evaluate {
+        if self.admit_ask(rows, job, ask)? != Admission::Evaluate {
             return Ok(());
         }
         match ask {

@@ -140,7 +140,7 @@ pub enum Claimed {
 
 impl Claimed {
     /// Its commands, in either branch.
-    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+    pub fn commands(&self) -> impl Iterator<Item = &Command> + Clone {
         let (first, second) = match self {
             Claimed::Command(command) => (std::slice::from_ref(command), &[][..]),
             Claimed::Transaction(transaction) => {

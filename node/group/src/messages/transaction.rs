@@ -137,7 +137,7 @@ pub fn too_large(commands: usize, bytes: usize) -> Option<Reply> {
 
 impl Transaction {
     /// The commands of both branches.
-    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+    pub fn commands(&self) -> impl Iterator<Item = &Command> + Clone {
         self.then.iter().chain(&self.otherwise)
     }
 

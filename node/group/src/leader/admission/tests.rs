@@ -29,7 +29,7 @@ fn close(solo: &mut Solo, gate: &str) {
         "open" => {}
         "staged" => leader.split.record.gate = SplitGate::Staged,
         "frozen" => leader.split.record.gate = SplitGate::Frozen(Epoch(1)),
-        "restore" => leader.loading = true,
+        "restore" => leader.restore_lock = true,
         "opening" => {
             solo.assign(2, 2);
             solo.assign(3, 1);

@@ -34,7 +34,7 @@ impl Leader {
     ) -> io::Result<Answer> {
         if self.policy.level < FormatLevel::THREE || self.policy.shipped_level < FormatLevel::TWO {
             return refused("this needs format level 3: upgrade every member first");
-        } else if self.loading {
+        } else if self.restore_lock {
             return refused("another restore has locked it: finish that one, or roll it back");
         }
         let before = InPlaceRun::read(&View::new(rows, &mut self.run.overlay))?;

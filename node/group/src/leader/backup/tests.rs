@@ -1,7 +1,9 @@
 use super::*;
+use crate::leader::Work;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::leader::claims::tests::{TRIM, abandoned_after_commit, filled, finish};
 use crate::messages::backup::{InPlaceRun, InPlaceStep};
+use crate::messages::transaction::Ask;
 use crate::proposer::EntryOutcome;
 use crate::testing::Solo;
 use flotilla_eval::StreamWait;

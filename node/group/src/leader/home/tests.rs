@@ -2,13 +2,16 @@ mod forwarding;
 
 use super::*;
 use crate::leader::Work;
+use crate::leader::blocking::{Wait, WaitResult};
 use crate::messages::exec::Outcome;
 use crate::messages::script::seal_unrestricted;
 use crate::messages::sync::{AckedPosition, RemoteBatch, RemoteEffect};
 use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::live_set::LiveSet;
 use crate::testing::{GROUP, HOME, Solo, command, show, words};
+use flotilla_eval::StreamWait;
 use flotilla_failover::policy::Guard;
+use flotilla_model::Type;
 use flotilla_model::entry::SequenceGuard;
 use flotilla_topology::ids::{ClusterId, LogId, NamespaceId, Origin};
 use flotilla_topology::slot::SlotRange;

@@ -94,7 +94,7 @@ impl Commands<'_> {
             let line = "ERR Write commands are not allowed from read-only scripts.";
             return Err(Reply::error(line).into());
         }
-        if let Some(refusal) = self.leader.gate.refusal_of(&command) {
+        if let Some(refusal) = self.leader.refuse_call(&command) {
             return Err(refusal.into());
         }
         if command.spec.place == Place::Connection {
@@ -142,7 +142,7 @@ impl Commands<'_> {
     }
 
     fn check_policy(&self, command: &Command) -> Result<(), Refusal> {
-        let Err(error) = self.leader.admit(command) else { return Ok(()) };
+        let Err(error) = self.leader.admit_call(command) else { return Ok(()) };
         // A full disk allows the removal from one list and refuses the push to the next. Scripts
         // do not expect that, because Redis checks its memory only before the first write.
         let mut with_room: Policy = self.leader.policy;

@@ -4,11 +4,14 @@ mod refill;
 mod synced;
 
 use super::*;
+use crate::leader::Work;
 use crate::leader::blocking::Wait;
+use crate::messages::backup::Step;
 use crate::messages::backup::{
     CopyCheckpoint, Destination, Position, split_destination, split_rows,
 };
 use crate::messages::exec::Outcome;
+use crate::messages::transaction::Ask;
 use crate::sync::incomplete::LossNote;
 use crate::testing::{GROUP, Solo, command, multi, show};
 use flotilla_eval::FlushStep;

@@ -6,6 +6,7 @@ use crate::messages::script::{require_open_home, unwrap_script_error};
 use crate::messages::transaction::Transaction;
 use crate::sync::{cursor, reconcile};
 use bytes::Bytes;
+use flotilla_protocol::command::Command;
 use flotilla_topology::slot::Slot;
 
 fn forwarded(name: &str, body: &str) -> Command {
