@@ -18,6 +18,7 @@ mod lookup;
 mod mixed_slots;
 mod operations;
 mod peer_link;
+mod problems;
 mod recovery;
 mod safe_time;
 mod size_limits;
@@ -50,6 +51,7 @@ pub use operations::{
     ScheduleRequest, ScheduleStatus,
 };
 pub use peer_link::PeerLink;
+pub use problems::{Problem, Topic};
 pub use recovery::{
     ForcedRecovery, GroupRecovery, HostedReplicas, IncompleteGroup, LogAction, LogOutcome,
     LogRequest, RecoveryPlan, RecoveryRequest, ReplicaLog,

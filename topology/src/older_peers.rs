@@ -5,7 +5,9 @@
 //!
 //! Lost leases, stalls and restores cannot be derived, and stay unknown.
 
-use crate::api::{ClusterStatus, Facts, HOME_PROBLEM_PREFIX, LinkStatus, RESTORE_PROBLEM_PREFIX};
+use crate::api::{
+    ClusterStatus, Facts, HOME_PROBLEM_PREFIX, LinkStatus, Problem, RESTORE_PROBLEM_PREFIX, Topic,
+};
 use crate::ids::ClusterId;
 use crate::refusal::RefusalKind::{self, *};
 
@@ -37,6 +39,23 @@ impl Facts {
             first_local_problem: problems.clone().position(is_local),
             ..Facts::default()
         }
+    }
+
+    /// A problem of a PD up to release 0.5.0, which reports only lists of indexes, or a line that a
+    /// tool has added.
+    pub(crate) fn problem_by_indexes(&self, index: usize) -> Problem {
+        let is_in = |indexes: &[usize]| indexes.contains(&index);
+        let may_block = self.first_local_problem.is_some_and(|first| first <= index);
+        let topic = match may_block {
+            _ if is_in(&self.staging_problems) => Topic::Staging,
+            _ if is_in(&self.forwarding_problems) => Topic::Forwarding,
+            _ if is_in(&self.member_problems) => Topic::Members,
+            true if is_in(&self.region_problems) => Topic::Links,
+            false if is_in(&self.region_problems) => Topic::Regions,
+            true => Topic::Local,
+            false => Topic::Data,
+        };
+        Problem { topic, ..Problem::default() }
     }
 }
 

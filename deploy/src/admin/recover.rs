@@ -84,7 +84,7 @@ async fn recover(
                 return Ok(());
             }
             Advice::Stop(obstacle) if is_due || (is_late && obstacle != Obstacle::NoTakeover) => {
-                if obstacle == Obstacle::Split {
+                if matches!(obstacle, Obstacle::Split | Obstacle::Repair) {
                     // The regions have recovered, and a later run would not know the saved files.
                     conclude(&statuses, report);
                 }

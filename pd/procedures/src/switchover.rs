@@ -200,10 +200,8 @@ fn check_links(
     Ok(())
 }
 
-/// Problems with homes and fenced peers do not count: they may be why the operator switches. Nor
-/// does a restore that a failover has interrupted, which only the home can resume.
 fn check_health(own: &Status) -> Result<(), String> {
-    match own.facts.first_local_problem.and_then(|index| own.problems.get(index)) {
+    match own.blocking_problem() {
         Some(problem) => Err(format!("`{}` is unhealthy: {problem}", own.map.name)),
         None => Ok(()),
     }

@@ -3,6 +3,7 @@
 
 use super::durable::Durable;
 use super::{Done, Refusal, Settings, State, refuse};
+use crate::state::problems::Problems;
 use flotilla_failover::messages::{ByNamespace, Change, Directory, Gossip, Grant, Reply, Request};
 use flotilla_failover::policy::{
     Clusters, Guard, MAX_LOSS_MIN_MS, Policy, VOTERS_MIN, next_version,
@@ -380,7 +381,7 @@ impl State {
         self.voter = Arc::new(voter);
     }
 
-    pub(super) fn failover_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn failover_problems(&self, lines: &mut Problems) {
         if self.durable.votes.is_empty() {
             return;
         }

@@ -18,7 +18,7 @@ mod safe_time;
 mod scripts;
 
 use super::State;
-use super::problems::{count_groups, named_groups};
+use super::problems::{Problems, count_groups, named_groups};
 use flotilla_topology::api::{
     ClusterHealth, MemberHealth, NodeLoad, NodeReport, PdRequest, ReplicaStatus,
 };
@@ -271,7 +271,7 @@ impl State {
     }
 
     /// Problems that keep clients from being served although their groups have leaders.
-    pub(super) fn node_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn node_problems(&self, lines: &mut Problems) {
         let leaders = self.leaders();
         for name in &self.live.shown.nodes {
             let Some(report) = self.report_of(name) else { continue };
@@ -303,7 +303,7 @@ impl State {
     }
 
     /// Failed client requests, whatever their cause.
-    pub(super) fn failure_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn failure_problems(&self, lines: &mut Problems) {
         let nodes = self.live.shown.nodes.iter();
         let reports: Vec<_> =
             nodes.filter_map(|name| Some((name, self.report_of(name)?))).collect();
@@ -326,11 +326,11 @@ impl State {
         }
     }
 
-    pub(super) fn certificate_problems(&self, lines: &mut Vec<String>) {
-        lines.extend(certificate_lines(
-            &self.member_health(),
-            i64::MIN..CERTIFICATE_PROBLEM_SECONDS,
-        ));
+    pub(super) fn certificate_problems(&self, lines: &mut Problems) {
+        for line in certificate_lines(&self.member_health(), i64::MIN..CERTIFICATE_PROBLEM_SECONDS)
+        {
+            lines.push(line).needs_operator = true;
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 use super::durable::NamespaceRecord;
 use super::namespaces::check_may_sync;
 use super::{Done, Refusal, State, refuse};
+use crate::state::problems::Problems;
 use flotilla_topology::api::{
     CutOff, Discard, GroupHome, HOME_PROBLEM_PREFIX, Home, HomeState, HomeStatus, LinkReason,
     NamespaceHome, NamespaceInfo, NamespaceSpec, Standing,
@@ -148,7 +149,7 @@ impl State {
         self.links().iter().any(|link| link.is_stopped_by(LinkReason::SenderRolledBack))
     }
 
-    pub(super) fn home_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn home_problems(&self, lines: &mut Problems) {
         let (reported, clusters) = (self.reported_homes(), self.clusters());
         // The remedy depends on the other clusters' status: see `regions` in the topology crate.
         let mut namespaces: BTreeMap<String, Vec<&str>> = BTreeMap::new();

@@ -1,6 +1,7 @@
 //! The groups that have lost rows, as their leaders report them.
 
 use super::State;
+use crate::state::problems::Problems;
 use flotilla_topology::api::{IncompleteGroup, LinkStatus};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::GroupId;
@@ -27,7 +28,7 @@ impl State {
     }
 
     /// The remedy depends on the other clusters' status, so only the crisis names it.
-    pub(super) fn incomplete_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn incomplete_problems(&self, lines: &mut Problems) {
         let groups = self.incomplete_groups();
         let records = groups.iter().filter_map(|it| self.durable.groups.get(&it.group));
         let ids: BTreeSet<_> = records.map(|group| group.namespace).collect();

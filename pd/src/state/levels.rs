@@ -13,6 +13,7 @@
 use super::durable::{Durable, FORMAT};
 use super::links::PeerRecord;
 use super::{Done, Refusal, State, refuse};
+use crate::state::problems::Problems;
 use flotilla_topology::api::{LinkStatus, PdRequest, PeerCluster, Standing};
 use flotilla_topology::ids::{ClusterId, Role};
 use flotilla_topology::policy::FormatLevel;
@@ -195,7 +196,7 @@ impl State {
 
     /// A fenced peer does not limit the formats that are written. The link's own problem does not
     /// suffice: it counts as a consequence of the return, so the status would advise to wait.
-    pub(super) fn older_return_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn older_return_problems(&self, lines: &mut Problems) {
         for (peer, theirs) in self.older_peers() {
             let is_refused = |link: &LinkStatus| {
                 link.peer == peer.id && link.refusal() == Some(RefusalKind::PeerTooOld)

@@ -422,7 +422,7 @@ impl State {
 
     /// How many groups have no leader, and how many problems there are.
     pub fn troubles(&self) -> (usize, usize) {
-        (self.leaderless().len(), self.problems().lines.len())
+        (self.leaderless().len(), self.problems().len())
     }
 
     /// The lag of the link to each peer, by the peer's name; `None` where it is unknown.
@@ -434,7 +434,8 @@ impl State {
 
     /// The full status of the cluster.
     pub fn status(&self) -> Status {
-        let (mut facts, problems) = (Facts::default(), self.problems());
+        let mut facts = Facts::default();
+        let problems = facts.set_problems(self.problems());
         facts.store_lost = self.behind().is_some();
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
@@ -456,21 +457,17 @@ impl State {
             let is_stalled = self.report_of(node).is_some_and(|it| it.stalled.contains(&group));
             facts.stalled.extend(is_stalled.then_some(group));
         }
-        facts.staging_problems = problems.of_staging;
         facts.closed_gates = self.closed_gates();
         facts.forwarding = self.forwarding_reports();
-        facts.forwarding_problems = problems.of_forwarding;
-        facts.first_local_problem = problems.first_local;
-        (facts.region_problems, facts.member_problems) = (problems.of_regions, problems.of_members);
         let mut health = self.health();
-        if problems.lines.is_empty() {
+        if problems.is_empty() {
             self.omit_rejoin_progress(&mut health);
         }
         let cluster = ClusterStatus {
             map: (*self.map).clone(),
             replicas: self.replicas(),
             links: self.with_true_lag(self.links_shown()),
-            problems: problems.lines,
+            problems,
             health: Some(health),
         };
         Status::new(cluster, Some(facts))

@@ -4,6 +4,7 @@
 //! set only at creation: a copy that has served never goes back.
 
 use super::{Done, Refusal, State, refuse};
+use crate::state::problems::Problems;
 use flotilla_topology::api::NamespaceSpec;
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::NamespaceId;
@@ -74,7 +75,7 @@ impl State {
         }
     }
 
-    pub(super) fn new_copy_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn new_copy_problems(&self, lines: &mut Problems) {
         let mut by_cause: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for info in self.map.namespaces.iter().filter(|info| info.options.from_peers) {
             let cause = self.live.new_copy_waits.get(&info.id);

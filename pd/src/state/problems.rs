@@ -4,7 +4,7 @@
 
 use super::State;
 use super::durable::GroupRecord;
-use flotilla_topology::api::{LinkState, OperationKind, Standing};
+use flotilla_topology::api::{LinkState, OperationKind, Problem, Standing, Topic};
 use flotilla_topology::ids::{ClusterId, GroupId, Role};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
 use flotilla_topology::policy::FormatLevel;
@@ -22,28 +22,15 @@ const NAMED_MAX: usize = 8;
 /// How the lines about link states begin. Their first `": "` follows the name of the peer.
 const LINK_PREFIX: &str = "link to cluster ";
 
-/// What a check is about. A switchover ignores the last four kinds.
-enum Topic {
-    Local,
-    /// What a cluster also reports while its members start.
-    Members,
-    Links,
-    Regions,
-    Data,
-    /// The groups of a split that serve no client. No recovery waits for them either.
-    Staging,
-    /// Forwarded writes. A move of the home may be their remedy, so no recovery waits for them.
-    Forwarding,
-}
+type Check = fn(&State, &mut Problems);
 
-type Check = fn(&State, &mut Vec<String>);
-
+/// In the order of their lines. A check may give a line another topic.
 const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::bootstrap_problems),
     (Topic::Members, State::silence_problems),
     (Topic::Local, State::foreign_problems),
     (Topic::Local, State::storage_problems),
-    (Topic::Members, |state, lines| state.leader_problems(lines, false)),
+    (Topic::Members, State::leader_problems),
     (Topic::Local, State::disk_problems),
     (Topic::Local, State::node_problems),
     (Topic::Local, State::script_problems),
@@ -51,15 +38,14 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::archive_problems),
     (Topic::Data, State::restore_problems),
     (Topic::Local, State::replacement_problems),
-    (Topic::Members, |state, lines| state.replica_problems(lines, false)),
+    (Topic::Members, State::replica_problems),
     (Topic::Local, State::failure_problems),
     (Topic::Local, State::placement_problems),
     (Topic::Members, State::syncer_problems),
     (Topic::Local, State::stuck_problems),
-    (Topic::Regions, |state, lines| state.peer_problems(lines, true)),
-    (Topic::Local, |state, lines| state.peer_problems(lines, false)),
+    (Topic::Local, State::peer_problems),
     (Topic::Data, State::size_limit_problems),
-    (Topic::Data, |state, lines| state.split_problems(lines, false)),
+    (Topic::Data, State::split_problems),
     (Topic::Data, State::incomplete_problems),
     (Topic::Data, State::new_copy_problems),
     (Topic::Regions, State::home_problems),
@@ -67,72 +53,86 @@ const CHECKS: &[(Topic, Check)] = &[
     (Topic::Regions, State::level_problems),
     (Topic::Links, State::link_problems),
     (Topic::Links, State::lag_problems),
-    (Topic::Data, |state, lines| state.audit_problems(lines, true)),
-    (Topic::Local, |state, lines| state.audit_problems(lines, false)),
+    (Topic::Local, State::audit_problems),
     (Topic::Members, State::pd_problems),
     (Topic::Local, |state, lines| lines.extend(state.users_problem())),
-    (Topic::Local, |state, lines| lines.extend_from_slice(&state.live.definitions.problems)),
+    (Topic::Local, |state, lines| lines.extend(state.live.definitions.problems.clone())),
     (Topic::Local, State::certificate_problems),
     (Topic::Forwarding, State::forwarding_problems),
-    (Topic::Staging, |state, lines| state.leader_problems(lines, true)),
-    (Topic::Staging, |state, lines| state.replica_problems(lines, true)),
-    (Topic::Staging, |state, lines| state.split_problems(lines, true)),
 ];
 
+/// Collects the problems that checks find.
 #[derive(Default)]
 pub(super) struct Problems {
-    pub lines: Vec<String>,
-    /// The index of the first line that blocks a switchover.
-    pub first_local: Option<usize>,
-    /// The indexes of the lines with [`Topic::Links`], [`Topic::Regions`] or
-    /// [`Topic::Forwarding`].
-    pub of_regions: Vec<usize>,
-    /// The indexes of the lines with [`Topic::Members`].
-    pub of_members: Vec<usize>,
-    /// The indexes of the lines with [`Topic::Staging`].
-    pub of_staging: Vec<usize>,
-    /// The indexes of the lines with [`Topic::Forwarding`].
-    pub of_forwarding: Vec<usize>,
+    /// That of the running check.
+    topic: Topic,
+    pub(super) found: Vec<Problem>,
+}
+
+impl Problems {
+    /// Adds a line, and returns its problem for the check to say more about it.
+    pub(super) fn push(&mut self, text: String) -> &mut Problem {
+        let mut problem = Problem::default();
+        (problem.topic, problem.text) = (self.topic, text);
+        self.found.push_mut(problem)
+    }
+
+    pub(super) fn extend(&mut self, lines: impl IntoIterator<Item = String>) {
+        for line in lines {
+            self.push(line);
+        }
+    }
+
+    /// Adds a line about groups that may be in the staging namespace of a split.
+    pub(super) fn push_of_groups(&mut self, are_staging: bool, text: String) {
+        let problem = self.push(text);
+        if are_staging {
+            problem.topic = Topic::Staging;
+        }
+    }
 }
 
 impl State {
-    /// All current problems, one line each.
-    pub(super) fn problems(&self) -> Problems {
+    /// All current problems.
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let mut lines = Problems { topic: Topic::Local, ..Problems::default() };
         if let Some(reason) = self.behind() {
             // Every other problem would be out of date.
-            return Problems { lines: vec![reason], first_local: Some(0), ..Problems::default() };
+            lines.push(reason);
+            return lines.found;
         }
-        let (mut lines, mut first_local, mut of_forwarding) = (Vec::new(), None, Vec::new());
-        let (mut of_regions, mut of_members, mut of_staging) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, check) in CHECKS {
-            let start = lines.len();
+            lines.topic = *topic;
             check(self, &mut lines);
-            let shown = start..lines.len().min(PROBLEMS_MAX);
-            match topic {
-                Topic::Links | Topic::Regions => of_regions.extend(shown),
-                Topic::Members => of_members.extend(shown),
-                Topic::Staging => of_staging.extend(shown),
-                Topic::Forwarding => {
-                    of_regions.extend(shown.clone());
-                    of_forwarding.extend(shown);
-                }
-                Topic::Local | Topic::Data => {}
-            }
-            if !matches!(topic, Topic::Regions | Topic::Data | Topic::Staging | Topic::Forwarding)
-                && lines.len() > start
-            {
-                first_local.get_or_insert(start.min(PROBLEMS_MAX));
-            }
         }
-        if lines.len() > PROBLEMS_MAX {
-            let more = lines.len() - PROBLEMS_MAX;
-            lines.truncate(PROBLEMS_MAX);
+        // They affect no client.
+        lines.found.sort_by_key(|problem| problem.topic == Topic::Staging);
+        let hidden = lines.found.split_off(lines.found.len().min(PROBLEMS_MAX));
+        if !hidden.is_empty() {
+            let blocks = hidden.iter().any(|problem| problem.topic.blocks_switchover());
+            lines.topic = if blocks { Topic::Local } else { Topic::Data };
+            let more = hidden.len();
             lines.push(format!("{more} more problems are not shown: fix the ones above first"));
         }
-        Problems { lines, first_local, of_regions, of_members, of_staging, of_forwarding }
+        lines.found
     }
 
-    fn bootstrap_problems(&self, lines: &mut Vec<String>) {
+    /// Adds a line about a peer. That of a fenced one gets the topic `if_fenced`.
+    fn push_of_peer<'p>(
+        &self,
+        lines: &'p mut Problems,
+        (peer, if_fenced): (ClusterId, Topic),
+        text: String,
+    ) -> &'p mut Problem {
+        let problem = lines.push(text);
+        problem.peer = Some(peer);
+        if self.is_fenced(peer) {
+            problem.topic = if_fenced;
+        }
+        problem
+    }
+
+    fn bootstrap_problems(&self, lines: &mut Problems) {
         match self.waits_for() {
             Some(reason) if reason.is_empty() => {}
             Some(reason) => {
@@ -147,7 +147,7 @@ impl State {
         }
     }
 
-    fn silence_problems(&self, lines: &mut Vec<String>) {
+    fn silence_problems(&self, lines: &mut Problems) {
         let silent_s = |heard_ms: u64| self.live.now_ms.saturating_sub(heard_ms) / 1000;
         let carries = |node: &str| {
             let mut replicas = self.durable.groups.values().flat_map(|group| &group.replicas);
@@ -207,21 +207,21 @@ impl State {
         }
     }
 
-    fn foreign_problems(&self, lines: &mut Vec<String>) {
+    fn foreign_problems(&self, lines: &mut Problems) {
         for (name, node) in &self.live.nodes {
             if let Some(foreign) = &node.foreign {
-                lines.push(format!(
+                let line = format!(
                     "node `{name}` hosts replica {} of group {}, which this PD never allocated: \
                      PD's store was lost or is an old copy; restore the current store",
                     foreign.replica, foreign.group
-                ));
+                );
+                lines.push(line).needs_operator = true;
             }
         }
     }
 
-    fn leader_problems(&self, lines: &mut Vec<String>, of_staging: bool) {
-        let mut leaderless = self.leaderless();
-        leaderless.retain(|group| self.is_in_staging(*group) == of_staging);
+    fn leader_problems(&self, lines: &mut Problems) {
+        let leaderless = self.leaderless();
         for group in self.durable.groups.values().filter(|group| leaderless.contains(&group.id)) {
             let voters = group.voting();
             let (mut alive, silent): (Vec<&str>, Vec<&str>) = voters
@@ -249,14 +249,17 @@ impl State {
                 let (one, all) = (silent.join(" or "), silent.join(" "));
                 format!("start {one}; the last resort is `flotilla member force-recover {all}`")
             };
-            lines.push(format!(
-                "group {} ({}, slots {}) has no leader, {} of {} replicas are up: {what_to_do}",
-                group.id,
-                self.namespace_name(group),
-                group.slots,
-                alive.len(),
-                voters.len()
-            ));
+            lines.push_of_groups(
+                self.is_in_staging(group.id),
+                format!(
+                    "group {} ({}, slots {}) has no leader, {} of {} replicas are up: {what_to_do}",
+                    group.id,
+                    self.namespace_name(group),
+                    group.slots,
+                    alive.len(),
+                    voters.len()
+                ),
+            );
         }
     }
 
@@ -276,7 +279,7 @@ impl State {
         self.durable.namespaces.get(&group.namespace).map_or("?", |ns| ns.info.spec.name.as_str())
     }
 
-    fn placement_problems(&self, lines: &mut Vec<String>) {
+    fn placement_problems(&self, lines: &mut Problems) {
         let (hosts, mut all) = (self.hosts(), Vec::new());
         for (id, namespace) in &self.durable.namespaces {
             let spec = &namespace.info.spec;
@@ -304,7 +307,7 @@ impl State {
         lines.extend(all.iter().filter(is_listed).map(Violation::to_string));
     }
 
-    fn syncer_problems(&self, lines: &mut Vec<String>) {
+    fn syncer_problems(&self, lines: &mut Problems) {
         let unserved: Vec<GroupId> = self
             .durable
             .groups
@@ -327,29 +330,42 @@ impl State {
         }
     }
 
-    /// The problems of the peers that are `fenced`, or of the others.
-    fn peer_problems(&self, lines: &mut Vec<String>, fenced: bool) {
-        let is_meant = |id: ClusterId| self.is_fenced(id) == fenced;
-        for peer in self.durable.present_peers().filter(|it| is_meant(it.id)) {
+    fn peer_problems(&self, lines: &mut Problems) {
+        let mut push = |peer: ClusterId, needs_operator: bool, text: String| {
+            self.push_of_peer(lines, (peer, Topic::Regions), text).needs_operator = needs_operator;
+        };
+        for peer in self.durable.present_peers() {
             let name = &peer.name;
             match peer.standing {
                 // With homes, the remedy depends on the other clusters' status.
                 Standing::Fenced if !self.map.homes.is_empty() => {
-                    lines.push(format!("cluster `{name}` is fenced and receives no writes"));
+                    push(
+                        peer.id,
+                        false,
+                        format!("cluster `{name}` is fenced and receives no writes"),
+                    );
                 }
-                Standing::Fenced => lines.push(format!(
-                    "cluster `{name}` is fenced and receives no writes: {}; if it is permanently \
+                Standing::Fenced => push(
+                    peer.id,
+                    false,
+                    format!(
+                        "cluster `{name}` is fenced and receives no writes: {}; if it is permanently \
                      lost, run `flotilla link remove {name}`",
-                    self.how_to_return(name)
-                )),
-                _ if peer.paused => lines.push(format!(
-                    "link to cluster `{name}` is paused and logs are retained for it: resume it \
+                        self.how_to_return(name)
+                    ),
+                ),
+                _ if peer.paused => push(
+                    peer.id,
+                    true,
+                    format!(
+                        "link to cluster `{name}` is paused and logs are retained for it: resume it \
                      with `flotilla link resume {name}`"
-                )),
+                    ),
+                ),
                 _ => {}
             }
         }
-        for (id, since_ms) in self.live.away_since.iter().filter(|(id, _)| is_meant(**id)) {
+        for (id, since_ms) in &self.live.away_since {
             let Some(record) = self.durable.peers.get(id) else { continue };
             let (name, now_ms) = (&record.peer.name, self.live.now_ms);
             // A fence moves no home, and would end an automatic return.
@@ -367,31 +383,43 @@ impl State {
                 ),
                 None => String::new(),
             };
-            lines.push(format!(
-                "cluster `{name}` has been unreachable and beyond its backlog budget for {} s: it \
+            push(
+                *id,
+                false,
+                format!(
+                    "cluster `{name}` has been unreachable and beyond its backlog budget for {} s: it \
                  gets a full sync when it returns, and tombstone collection waits for it\
                  {advice}{together}",
-                now_ms.saturating_sub(*since_ms) / 1000
-            ));
+                    now_ms.saturating_sub(*since_ms) / 1000
+                ),
+            );
         }
-        for peer in self.present_and_unlisted().filter(|it| is_meant(it.id)) {
-            lines.push(format!(
-                "cluster `{0}` is not in the topology file of this PD but is still a peer: correct \
+        for peer in self.present_and_unlisted() {
+            push(
+                peer.id,
+                true,
+                format!(
+                    "cluster `{0}` is not in the topology file of this PD but is still a peer: correct \
                  the file and restart PD; if the cluster is permanently gone, run \
                  `flotilla link remove {0}`",
-                peer.name
-            ));
+                    peer.name
+                ),
+            );
         }
-        for peer in self.removed_and_listed().filter(|it| is_meant(it.id)) {
-            lines.push(format!(
-                "cluster `{0}` was removed but is still in the topology file: take it out of the \
+        for peer in self.removed_and_listed() {
+            push(
+                peer.id,
+                true,
+                format!(
+                    "cluster `{0}` was removed but is still in the topology file: take it out of the \
                  file, or re-add it with `flotilla link add {0}`",
-                peer.name
-            ));
+                    peer.name
+                ),
+            );
         }
     }
 
-    fn link_problems(&self, lines: &mut Vec<String>) {
+    fn link_problems(&self, lines: &mut Problems) {
         let mut bad: BTreeMap<(ClusterId, LinkState), (Vec<GroupId>, String)> = BTreeMap::new();
         let links = self.with_true_lag(self.links());
         for link in links.into_iter().filter(|link| !self.is_connecting_child(link)) {
@@ -409,21 +437,25 @@ impl State {
             let can_load = RefusalKind::of(&detail) == Some(RefusalKind::NoNamespace)
                 && self.map.peer_levels.get(&peer).is_some_and(|it| *it >= FormatLevel::FIVE);
             let advice = if can_load { ", with --from-peers if it has data" } else { "" };
-            lines.push(format!(
-                "{LINK_PREFIX}{}: {} {}: {detail:.200}{advice}",
-                name.map_or_else(|| peer.to_string(), |name| format!("`{name}`")),
-                count_groups(&groups),
-                state_words(if is_fenced { LinkState::Refused } else { state })
-            ));
+            self.push_of_peer(
+                lines,
+                (peer, Topic::Links),
+                format!(
+                    "{LINK_PREFIX}{}: {} {}: {detail:.200}{advice}",
+                    name.map_or_else(|| peer.to_string(), |name| format!("`{name}`")),
+                    count_groups(&groups),
+                    state_words(if is_fenced { LinkState::Refused } else { state })
+                ),
+            );
         }
     }
 }
 
 impl State {
-    /// The differences that anti-entropy has found with the `fenced` peers, or with the others.
-    fn audit_problems(&self, lines: &mut Vec<String>, fenced: bool) {
+    /// The differences that anti-entropy has found.
+    fn audit_problems(&self, lines: &mut Problems) {
         let mut differ: BTreeMap<(ClusterId, String), (u64, Vec<Slot>)> = BTreeMap::new();
-        for link in self.links().into_iter().filter(|it| self.is_fenced(it.peer) == fenced) {
+        for link in self.links() {
             let Some(audit) = link.audit.filter(|audit| audit.different_slots > 0) else {
                 continue;
             };
@@ -433,21 +465,25 @@ impl State {
             *slots += audit.different_slots;
             named.extend(audit.first_slots);
         }
-        for ((peer, namespace), (slots, mut named)) in differ {
+        for ((id, namespace), (slots, mut named)) in differ {
             named.sort_unstable();
             named.truncate(NAMED_MAX);
             let (Some(first), Some(last)) = (named.first(), named.last()) else { continue };
-            let peer = self.durable.peers.get(&peer).map_or("?", |known| &known.peer.name);
+            let peer = self.durable.peers.get(&id).map_or("?", |known| &known.peer.name);
             let ours = &self.settings.name;
             let many = if slots == 1 { "1 slot" } else { &format!("{slots} slots") };
             let all: Vec<String> = named.iter().map(Slot::to_string).collect();
-            lines.push(format!(
-                "`{ours}` and `{peer}` differ in {many} of namespace `{namespace}`, first {}: \
+            self.push_of_peer(
+                lines,
+                (id, Topic::Data),
+                format!(
+                    "`{ours}` and `{peer}` differ in {many} of namespace `{namespace}`, first {}: \
                  `flotilla verify --namespace {namespace} --slots {first}-{last}` lists the keys; \
                  to repair, run `flotilla link merge {peer}` and \
                  `flotilla link merge {ours} --cluster {peer}`",
-                all.join(", ")
-            ));
+                    all.join(", ")
+                ),
+            );
         }
     }
 }

@@ -9,6 +9,7 @@
 
 use super::durable::{GroupRecord, NamespaceRecord};
 use super::{Done, Refusal, State, refuse};
+use crate::state::problems::Problems;
 use flotilla_topology::api::{MaxSize, NamespaceInfo, NamespaceSize, SchedulePlan, SizeLimit};
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::policy::FormatLevel;
@@ -170,7 +171,7 @@ impl State {
         self.map.namespace_sizes(&self.group_loads())
     }
 
-    pub(super) fn size_limit_problems(&self, lines: &mut Vec<String>) {
+    pub(super) fn size_limit_problems(&self, lines: &mut Problems) {
         let limited = self.map.namespaces.iter().filter(|it| it.options.size_limit.is_some());
         lines.extend(limited.filter_map(|info| self.map.size_limit_problem(info.id)));
     }

@@ -404,7 +404,7 @@ fn silence_is_noticed_and_forgiven() {
     world.pass(SILENCE_MS + 500, &["n2", "n3"], &["s1"]);
     let map = world.state.map();
     assert!(!map.nodes[0].alive && map.nodes[1].alive);
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.starts_with("node `n1`")), "{problems:?}");
     assert!(problems.iter().any(|line| line.contains("has no leader")), "{problems:?}");
     world.beat(&all, &["s1"]);
@@ -452,7 +452,7 @@ fn tenures_end_when_a_syncer_comes_back_and_move_when_it_does_not() {
     // Without another syncer, a silent one keeps its groups: it may return at any moment.
     world.pass(SILENCE_MS + 500, &nodes, &[]);
     assert_eq!(world.held("s2").len(), 8);
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(
         problems.iter().any(|line| line.contains("not served by any live syncer")),
         "{problems:?}"
@@ -499,7 +499,7 @@ fn a_difference_between_clusters_is_a_problem_until_it_is_mended() {
             links: Some(links),
             views: vec![],
         });
-        let problems = world.state.problems().lines;
+        let problems = world.state.status().cluster.problems;
         problems.into_iter().filter(|line| line.contains("differ in")).collect::<Vec<_>>()
     };
     assert!(beat(&mut world, vec![with(1, &[]), with(2, &[])]).is_empty());
@@ -523,7 +523,7 @@ fn members_leave_only_when_nothing_is_left_of_them() {
     assert!(world.refused(remove("n1")).contains("is alive"));
     world.pass(SILENCE_MS + 500, &["n2", "n3"], &[]);
     let assert_problem = |world: &World, words: &str| {
-        let problems = world.state.problems().lines;
+        let problems = world.state.status().cluster.problems;
         assert!(problems.iter().any(|line| line.contains(words)), "{words}: {problems:?}");
     };
     let reason = world.refused(remove("n1"));

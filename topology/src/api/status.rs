@@ -86,6 +86,10 @@ pub struct Facts {
     pub incomplete: Vec<super::IncompleteGroup>,
     /// The running nodes with damaged replicas whose groups have too few intact ones for a quorum.
     pub needs_repair: Vec<String>,
+    /// What each of the status's problems is about, in their order. The five fields of indexes
+    /// follow from it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<super::Problem>,
     /// The index of the first problem that is not about homes, restores or fenced peers. Such a
     /// problem blocks a switchover.
     pub first_local_problem: Option<usize>,

@@ -38,9 +38,9 @@ pub struct Crisis {
     /// The length of the first sentence of `text`.
     #[serde(skip)]
     state_len: usize,
-    /// The advice begins with waiting.
+    /// What the rest of `text` is made from.
     #[serde(skip)]
-    pub(super) waits: bool,
+    pub(super) steps: Steps,
 }
 
 impl Crisis {
@@ -72,11 +72,17 @@ impl Finding {
             CrisisKind::OneCopy => format!("Only one copy of `{names}` is left"),
             CrisisKind::OutOfSync => format!("A copy of `{names}` is out of date"),
         };
-        let waits = matches!(self.remedy, Steps::Do(None, None) | Steps::AwaitTakeover(_));
-        let (advice, remedy) = self.remedy.worded(|name| regions.node_to_repair(name));
+        let (advice, remedy) = regions.worded(self.remedy.clone());
         let state = format!("{state}: {}.", self.cause);
         let text = format!("{state} {advice}");
-        Crisis { kind: self.kind, namespaces, text, remedy, state_len: state.len(), waits }
+        Crisis {
+            kind: self.kind,
+            namespaces,
+            text,
+            remedy,
+            state_len: state.len(),
+            steps: self.remedy,
+        }
     }
 }
 
@@ -115,9 +121,11 @@ impl Regions<'_> {
         Some(Finding { remedy: remedy.unwrap_or(found.remedy), ..found })
     }
 
-    fn node_to_repair(&self, cluster: &str) -> Option<String> {
-        let own = self.statuses.values().find(|it| it.map.name == cluster)?;
-        self.facts[&own.map.cluster].needs_repair.first().cloned()
+    pub(super) fn worded(&self, steps: Steps) -> (String, Remedy) {
+        steps.worded(|cluster| {
+            let own = self.statuses.values().find(|it| it.map.name == cluster)?;
+            self.facts[&own.map.cluster].needs_repair.first().cloned()
+        })
     }
 
     /// The clusters that are linked with any other.

@@ -2,7 +2,7 @@
 
 use super::remedy::await_takeover;
 use super::{Action, Crisis, CrisisKind, Regions, Severity, Statement, is_down};
-use crate::api::{ClusterStatus, HomeState};
+use crate::api::{ClusterStatus, HomeState, Problem, Topic};
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,20 +30,7 @@ impl Regions<'_> {
         consequences: &BTreeMap<String, Vec<usize>>,
         silent: &[String],
     ) -> (NextStep, Statement) {
-        let repairs = self.statuses.values().filter_map(|at| {
-            let explained = consequences.get(&at.map.name);
-            let is_own = |index: &usize| explained.is_none_or(|it| !it.contains(index));
-            let index = (0..at.problems.len()).find(is_own)?;
-            let problem = at.problems[index].trim_end_matches('.');
-            let text = format!("Fix this in `{}`: {problem}.", at.map.name);
-            let is_regional = self.facts[&at.map.cluster].region_problems.contains(&index);
-            Some(match is_regional && self.may_have_isolated_home() {
-                true => (false, (NextStep::Wait, await_takeover(&text))),
-                false => (is_regional, (NextStep::Repair, text)),
-            })
-        });
-        // A problem between regions often has its cause in the other cluster.
-        let repair = repairs.min_by_key(|(may_be_symptom, _)| *may_be_symptom).map(|(_, it)| it);
+        let repair = self.first_repair(consequences);
         let remedy = crisis.map(|it| self.step_in(it));
         let waits = remedy.as_ref().is_none_or(|(step, _)| *step == NextStep::Wait);
         let is_urgent = crisis.is_some_and(|it| it.kind < CrisisKind::OneCopy);
@@ -80,6 +67,35 @@ impl Regions<'_> {
         (step, Statement { level, text })
     }
 
+    /// The advice for one of the problems that need a step of their own.
+    fn first_repair(
+        &self,
+        consequences: &BTreeMap<String, Vec<usize>>,
+    ) -> Option<(NextStep, String)> {
+        let firsts = Vec::from_iter(self.statuses.values().filter_map(|at| {
+            let explained = consequences.get(&at.map.name);
+            let mut all = self.facts[&at.map.cluster].problems_of(at).into_iter().enumerate();
+            Some((
+                &at.map,
+                all.find(|(index, _)| explained.is_none_or(|it| !it.contains(index)))?.1,
+            ))
+        }));
+        // A problem between regions often has its cause in the peer, but never in a third cluster.
+        let may_cause = |id: ClusterId| {
+            let mut regional = firsts.iter().filter(|(_, it)| it.topic.is_regional());
+            regional.any(|(_, it)| it.peer.is_none_or(|peer| peer == id))
+        };
+        let (map, problem) = firsts.iter().min_by_key(|(map, it)| {
+            let is_regional = it.topic.is_regional();
+            (is_regional || !may_cause(map.cluster), !is_regional)
+        })?;
+        let text = format!("Fix this in `{}`: {}.", map.name, problem.text.trim_end_matches('.'));
+        Some(match problem.topic.is_regional() && self.may_have_isolated_home() {
+            true => (NextStep::Wait, await_takeover(&text)),
+            false => (NextStep::Repair, text),
+        })
+    }
+
     /// Whether a standby would take over some namespace if the cluster with this name were lost.
     fn is_protected_home(&self, cluster: &str) -> bool {
         self.namespaces(|info| info.spec.synced).into_iter().any(|namespace| {
@@ -110,11 +126,10 @@ impl Regions<'_> {
             {
                 (NextStep::Wait, format!("Wait: `{name}` is rejoining."))
             }
-            Some(action @ (Action::Failback(_) | Action::Rejoin(_))) => {
-                let recover = Action::Recover.to_string();
-                (NextStep::Remedy, advice.replace(&action.to_string(), &recover))
+            Some(Action::Failback(_) | Action::Rejoin(_)) => {
+                (NextStep::Remedy, self.worded(crisis.steps.with_action(Action::Recover)).0)
             }
-            _ if crisis.waits => (NextStep::Wait, advice.to_owned()),
+            _ if crisis.steps.waits() => (NextStep::Wait, advice.to_owned()),
             _ => (NextStep::Remedy, advice.to_owned()),
         }
     }
@@ -138,25 +153,28 @@ impl Regions<'_> {
             || (is_settling && homes.any(|it| it.failed_over_from == Some(id)))
     }
 
-    /// The problems of one cluster that the state of the clusters in `causes` explains. PD does not
-    /// say which peer a line is about, so trouble with any other peer or voter keeps all in view.
+    /// The problems of one cluster that the state of the clusters in `causes` explains. For one that
+    /// names no peer, trouble with any other peer or voter keeps it in view.
     fn caused(&self, at: &ClusterStatus, causes: &BTreeSet<ClusterId>) -> Vec<usize> {
-        let (id, mut indexes) = (at.map.cluster, Vec::<usize>::new());
-        let facts = &self.facts[&id];
+        let (id, facts) = (at.map.cluster, &self.facts[&at.map.cluster]);
         let stopped = at.links.iter().filter(|it| !it.state.moves());
         let lasting = stopped.filter(|it| !(is_down(it) && facts.reconnecting.contains(&it.peer)));
         let mut troubled = lasting.map(|it| it.peer).chain(facts.unheard_voters.iter().copied());
         let is_explained = !causes.is_empty() && troubled.all(|it| causes.contains(&it));
         // Only a problem tells of a new home that fails to open.
         let is_opening = at.homes().iter().any(|it| it.state == HomeState::Opening);
-        if causes.contains(&id) || (is_explained && !is_opening) {
-            indexes.extend(&facts.region_problems);
-        }
-        if facts.settling && self.is_returning(id) {
-            indexes.extend(&facts.member_problems);
-        }
-        indexes.retain(|index| *index < at.problems.len());
-        indexes.sort_unstable();
-        indexes
+        // A new assignment reopens the streams to all peers.
+        let is_disturbed = |peer: ClusterId| {
+            facts.reconnecting.contains(&peer) || causes.iter().any(|it| self.is_returning(*it))
+        };
+        let is_caused = |problem: &Problem| match problem.peer {
+            _ if problem.topic == Topic::Members => facts.settling && self.is_returning(id),
+            _ if !problem.topic.is_regional() => false,
+            _ if causes.contains(&id) => true,
+            Some(peer) => causes.contains(&peer) || (is_explained && is_disturbed(peer)),
+            None => is_explained && !is_opening,
+        };
+        let all = facts.problems_of(at).into_iter().enumerate();
+        all.filter(|(_, problem)| is_caused(problem)).map(|(index, _)| index).collect()
     }
 }

@@ -154,6 +154,20 @@ pub(super) fn await_takeover(otherwise: &str) -> String {
 }
 
 impl Steps {
+    /// Whether they begin with waiting.
+    pub(super) fn waits(&self) -> bool {
+        matches!(self, Steps::Do(None, None) | Steps::AwaitTakeover(_))
+    }
+
+    /// The same steps with another command, if they have one that loses nothing.
+    pub(super) fn with_action(&self, action: Action) -> Steps {
+        let mut steps = self.clone();
+        if let Steps::Do(_, Some(old)) | Steps::Either(_, Some(old), _) = &mut steps {
+            *old = action;
+        }
+        steps
+    }
+
     /// The steps for people, and for programs. `damaged` names a node that a cluster must repair.
     pub(super) fn worded(self, damaged: impl Fn(&str) -> Option<String>) -> (String, Remedy) {
         let bring_back = |name: &str| match damaged(name) {

@@ -2,7 +2,7 @@
 
 use super::step::Step;
 use crate::exit::{self, Exit};
-use flotilla_topology::api::{LinkState, Status};
+use flotilla_topology::api::{LinkState, Status, Topic};
 use flotilla_topology::regions::{
     Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy, TAKEOVER_WAIT,
 };
@@ -41,6 +41,8 @@ pub enum Obstacle {
     NoTakeover,
     /// The only problems left are those of a split, such as one that no command works on.
     Split,
+    /// The only problems left do not pass by themselves, such as a certificate that expires.
+    Repair,
 }
 
 impl Obstacle {
@@ -54,6 +56,7 @@ impl Obstacle {
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
             Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
             Obstacle::Split => (exit::FAILED, "a split needs attention"),
+            Obstacle::Repair => (exit::FAILED, "waiting does not help"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
     }
@@ -83,11 +86,16 @@ impl Advice {
             };
         }
         let found = statuses.iter().filter_map(Advice::of_cluster);
-        let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
+        // A repair holds up nothing else, so the other clusters get their time first.
+        let worst = found.min_by_key(|(advice, _)| {
+            (*advice == Advice::Stop(Obstacle::Repair), *advice == Advice::Wait)
+        });
         let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
         let worst = worst.or_else(|| unready().map(|why| (Advice::Wait, why)));
-        let split = || statuses.iter().find_map(staging_problem);
-        let worst = worst.or_else(|| split().map(|why| (Advice::Stop(Obstacle::Split), why)));
+        // These delay no step, but the status is not healthy with them.
+        let left = |topic: Topic| statuses.iter().find_map(|it| problems_about(it, topic));
+        let worst = worst.or_else(|| Some((Advice::Wait, left(Topic::Forwarding)?)));
+        let worst = worst.or_else(|| Some((Advice::Stop(Obstacle::Split), left(Topic::Staging)?)));
         worst.unwrap_or((Advice::Healthy, String::new()))
     }
 
@@ -101,23 +109,23 @@ impl Advice {
         }
     }
 
-    /// Problems have no typed remedies, and many pass by themselves, such as a backlog.
+    /// Many problems pass by themselves, such as a backlog.
     fn of_cluster(status: &Status) -> Option<(Advice, String)> {
-        let name = &status.map.name;
-        let mut problems = status.problems.iter().enumerate();
-        let ignored = [&status.facts.staging_problems, &status.facts.forwarding_problems];
-        let first = problems.find(|(index, _)| !ignored.iter().any(|it| it.contains(index)));
-        let Some((_, first)) = first else {
+        let (name, mut problems) = (&status.map.name, status.typed_problems());
+        problems.retain(|it| !matches!(it.topic, Topic::Staging | Topic::Forwarding));
+        if problems.is_empty() {
             let is_syncing = status.links.iter().any(|link| link.state == LinkState::Merging);
             return is_syncing.then(|| (Advice::Wait, format!("`{name}` is sending a full sync")));
-        };
+        }
         let mut members = status.health.iter().flat_map(|health| &health.members);
         let obstacle = if members.any(|member| !member.alive) {
             Obstacle::Down
         } else if status.map.peers.iter().any(|peer| peer.paused) {
             Obstacle::Paused
+        } else if let Some(passing) = problems.iter().find(|it| !it.needs_operator) {
+            return Some((Advice::Wait, format!("in `{name}`, {}", passing.text)));
         } else {
-            return Some((Advice::Wait, format!("in `{name}`, {first}")));
+            Obstacle::Repair
         };
         Some((Advice::Stop(obstacle), format!("in `{name}`, {}", status.problems.join("; "))))
     }
@@ -153,10 +161,9 @@ fn unready_copy(at: &Status, regions: &Regions<'_>) -> Option<String> {
     })
 }
 
-/// A problem of a split's groups that serve no client. It delays no step, but is not healthy.
-fn staging_problem(at: &Status) -> Option<String> {
-    let problems = at.facts.staging_problems.iter().filter_map(|index| at.problems.get(*index));
-    let problems = Vec::from_iter(problems.map(String::as_str));
+fn problems_about(at: &Status, topic: Topic) -> Option<String> {
+    let problems = at.typed_problems().into_iter().filter(|it| it.topic == topic);
+    let problems = Vec::from_iter(problems.map(|it| it.text));
     (!problems.is_empty()).then(|| format!("in `{}`, {}", at.map.name, problems.join("; ")))
 }
 

@@ -5,7 +5,7 @@ use super::plan::{
 use super::step::Step;
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, ClusterStatus, Home, LinkState, LinkStatus, MemberHealth,
-    NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Spared, Standing, Status,
+    NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Problem, Spared, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
 use flotilla_topology::regions::{Action, Regions, Remedy, TAKEOVER_WAIT};
@@ -155,7 +155,7 @@ fn regions_without_a_crisis_are_not_always_healthy() {
     assert_eq!(of(&east, &[]), Advice::Wait);
     let mut only_forwarding = Status::from(east.clone());
     only_forwarding.facts.forwarding_problems.push(0);
-    assert_eq!(Advice::of(&[only_forwarding], &[]).0, Advice::Healthy);
+    assert_eq!(Advice::of(&[only_forwarding], &[]).0, Advice::Wait, "the status exits with 1");
     east.map.peers.push(PeerCluster { id: ClusterId(2), paused: true, ..Default::default() });
     assert_eq!(of(&east, &[]), Advice::Stop(Obstacle::Paused));
     let dead = MemberHealth {
@@ -184,6 +184,24 @@ fn an_unattended_split_stops_the_command_once_nothing_else_is_left() {
     assert_eq!(why, "in `east`, no command works on the split");
     statuses[0].problems.push("a replica lags".into());
     assert_eq!(Advice::of(&statuses, &[]).0, Advice::Wait);
+}
+
+#[test]
+fn a_problem_that_needs_an_operator_stops_the_command_once_nothing_else_may_pass() {
+    let reporting = |needs: &[bool]| {
+        let problems = needs.iter().map(|needs_operator| {
+            let mut problem = Problem::default();
+            (problem.needs_operator, problem.text) = (*needs_operator, "trouble".into());
+            problem
+        });
+        let mut east = east_with(Standing::Live);
+        east.map.peers.clear();
+        east.problems = east.facts.set_problems(problems.collect());
+        east
+    };
+    assert_eq!(Advice::of(&[reporting(&[true])], &[]).0, Advice::Stop(Obstacle::Repair));
+    assert_eq!(Advice::of(&[reporting(&[true, false])], &[]).0, Advice::Wait);
+    assert_eq!(Advice::of(&[reporting(&[true]), reporting(&[false])], &[]).0, Advice::Wait);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! report them.
 
 use crate::state::State;
+use crate::state::problems::Problems;
 use flotilla_topology::api::{ArchiveStatus, NodeReport, RESTORE_PROBLEM_PREFIX};
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ impl State {
         lines.extend(self.archives().iter().filter(|it| problem(it).is_none()).map(notice));
     }
 
-    pub(in crate::state) fn archive_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn archive_problems(&self, lines: &mut Problems) {
         lines.extend(self.archives().iter().filter_map(problem));
     }
 
@@ -57,7 +58,7 @@ impl State {
         })
     }
 
-    pub(in crate::state) fn restore_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn restore_problems(&self, lines: &mut Problems) {
         let groups = self.node_reports().flat_map(|report| &report.restoring);
         let groups = groups.filter_map(|id| self.durable.groups.get(id));
         let namespaces = groups.filter_map(|group| self.durable.namespaces.get(&group.namespace));

@@ -5,7 +5,7 @@
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;
-use crate::state::problems::named_groups;
+use crate::state::problems::{Problems, named_groups};
 use crate::state::schedule::{Shortage, Space, one_line};
 use flotilla_topology::api::NodeDisk;
 use flotilla_topology::ids::{GroupId, NamespaceId};
@@ -25,7 +25,7 @@ fn figures(disk: &NodeDisk, has: &str) -> String {
 
 impl State {
     /// A line for each live node that is below its reserve or has stopped replicas.
-    pub(in crate::state) fn disk_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn disk_problems(&self, lines: &mut Problems) {
         let full: Vec<_> =
             self.live.shown.nodes.iter().filter(|it| self.is_nearly_full(it)).collect();
         if full.is_empty() {

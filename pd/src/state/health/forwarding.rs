@@ -1,6 +1,7 @@
 //! Reports the writes that nodes forward to homes in other clusters.
 
 use crate::state::State;
+use crate::state::problems::Problems;
 use flotilla_topology::api::ForwardingReport;
 use flotilla_topology::ids::NamespaceId;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ impl State {
     }
 
     /// One line for each namespace, with the cause that the first of its nodes reports.
-    pub(in crate::state) fn forwarding_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn forwarding_problems(&self, lines: &mut Problems) {
         let mut faults: BTreeMap<NamespaceId, (String, Vec<String>)> = BTreeMap::new();
         for (node, report) in self.forwarding_reports() {
             for fault in report.faults {

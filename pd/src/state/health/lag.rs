@@ -9,7 +9,7 @@
 //! figure needs no syncer, and survives restarts and leader changes.
 
 use crate::state::State;
-use crate::state::problems::named_groups;
+use crate::state::problems::{Problems, named_groups};
 use flotilla_topology::api::{GroupLag, LinkReason, LinkState, LinkStatus, LogLag};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -163,7 +163,7 @@ impl State {
     }
 
     /// One line for each peer that lacks old writes, unless an operator has paused its link.
-    pub(in crate::state) fn lag_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn lag_problems(&self, lines: &mut Problems) {
         let lags = self.group_lags();
         for peer in self.durable.present_peers().filter(|peer| !peer.paused) {
             let known = lags.iter().filter(|lag| lag.peer == peer.id);
@@ -171,12 +171,13 @@ impl State {
             let (groups, seconds): (Vec<GroupId>, Vec<f64>) =
                 known.filter(|(_, seconds)| *seconds > LAG_MAX_SECONDS).unzip();
             if let Some(largest) = seconds.into_iter().reduce(f64::max) {
-                lines.push(format!(
+                let line = format!(
                     "cluster `{}` is up to {largest:.0} s behind in {}: `flotilla lag --watch` \
                      shows whether it is catching up",
                     peer.name,
                     named_groups(&groups)
-                ));
+                );
+                lines.push(line).peer = Some(peer.id);
             }
         }
     }

@@ -3,6 +3,7 @@
 //! PDs that share a store are recorded in it, so that the next leader misses its dead predecessor.
 
 use crate::state::live::SILENCE_MS;
+use crate::state::problems::Problems;
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::PdRequest;
 use flotilla_topology::ids::Role;
@@ -68,7 +69,7 @@ impl State {
         self.live.now_ms.saturating_sub(heard.map_or(self.live.began_ms, |heard| heard.last_ms))
     }
 
-    pub(in crate::state) fn pd_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn pd_problems(&self, lines: &mut Problems) {
         for name in self.pds().filter(|name| !self.is_pd_alive(name)) {
             lines.push(format!(
                 "standby PD `{name}` has sent no heartbeat for {} s: start it, or check that it \

@@ -10,7 +10,7 @@
 use super::NodeHealth;
 use crate::state::State;
 use crate::state::durable::GroupRecord;
-use crate::state::problems::named_groups;
+use crate::state::problems::{Problems, named_groups};
 use flotilla_topology::api::ReplicaInfo;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -239,11 +239,12 @@ impl State {
     }
 
     /// One line for each live node and each condition that its replicas are in.
-    pub(in crate::state) fn replica_problems(&self, lines: &mut Vec<String>, of_staging: bool) {
+    pub(in crate::state) fn replica_problems(&self, lines: &mut Problems) {
         let highest = self.highest_applied();
-        let mut found: BTreeMap<(&String, Condition), (Vec<_>, u64)> = BTreeMap::new();
+        let mut found: BTreeMap<(bool, &String, Condition), (Vec<_>, u64)> = BTreeMap::new();
         let groups = self.durable.groups.values().filter(|it| !self.is_starting_child(it));
-        for group in groups.filter(|it| self.is_in_staging(it.id) == of_staging) {
+        for group in groups {
+            let is_staging = self.is_in_staging(group.id);
             for replica in
                 group.replicas.iter().filter(|it| self.live.shown.nodes.contains(&it.node))
             {
@@ -253,14 +254,15 @@ impl State {
                 }
                 let (condition, lacks) =
                     self.condition(group.id, replica, highest.get(&group.id).copied());
-                let (replicas, entries) = found.entry((&replica.node, condition)).or_default();
+                let (replicas, entries) =
+                    found.entry((is_staging, &replica.node, condition)).or_default();
                 replicas.push((group.id, replica));
                 *entries += lacks;
             }
         }
-        for ((node, condition), (replicas, entries)) in found {
+        for ((are_staging, node, condition), (replicas, entries)) in found {
             let groups = named_groups(&Vec::from_iter(replicas.iter().map(|it| it.0)));
-            lines.push(match condition {
+            lines.push_of_groups(are_staging, match condition {
                 Condition::NotRunning => format!(
                     "node `{node}` is not running its replicas of {groups}: wait if it has just \
                      started; otherwise check its log"

@@ -4,6 +4,7 @@
 //! in place of the stalled link that its leader's lag would otherwise show.
 
 use crate::state::State;
+use crate::state::problems::Problems;
 use flotilla_topology::api::LongScript;
 use flotilla_topology::ids::GroupId;
 use std::collections::BTreeSet;
@@ -18,17 +19,18 @@ impl State {
         self.live_loads().flat_map(|(_, load)| &load.scripts).map(|it| it.group).collect()
     }
 
-    pub(in crate::state) fn script_problems(&self, lines: &mut Vec<String>) {
-        self.script_lines(lines, true);
+    pub(in crate::state) fn script_problems(&self, lines: &mut Problems) {
+        lines.extend(self.script_lines(true));
     }
 
     pub(super) fn script_notices(&self, lines: &mut Vec<String>) {
-        self.script_lines(lines, false);
+        lines.extend(self.script_lines(false));
     }
 
-    fn script_lines(&self, lines: &mut Vec<String>, problems: bool) {
+    fn script_lines(&self, problems: bool) -> Vec<String> {
+        let mut lines = Vec::new();
         if self.groups_in_scripts().is_empty() {
-            return;
+            return lines;
         }
         let unrecorded = self.unrecorded_groups();
         for (node, load) in self.live_loads() {
@@ -44,5 +46,6 @@ impl State {
                 ));
             }
         }
+        lines
     }
 }

@@ -18,7 +18,7 @@ mod stale;
 
 use super::replace::{REPLACED_PER_STEP, Voters};
 use crate::state::durable::{GroupRecord, Witnessed};
-use crate::state::problems::count_groups;
+use crate::state::problems::{Problems, count_groups};
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
     DirectoryVersion, Operation, OperationKind, ReplicaInfo, StorageReport, StorageVerdict,
@@ -263,7 +263,7 @@ impl State {
     }
 
     /// A line for each node whose storage is damaged or doubtful.
-    pub(in crate::state) fn storage_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn storage_problems(&self, lines: &mut Problems) {
         for (name, reported) in &self.live.storage {
             if reported.doubt == Doubt::Open {
                 lines.push(format!(

@@ -14,7 +14,7 @@
 //! until all survivors have merged this cluster's state.
 
 use crate::state::links::PeerRecord;
-use crate::state::problems::count_groups;
+use crate::state::problems::{Problems, count_groups};
 use crate::state::{Refusal, State, refuse};
 use flotilla_topology::api::{LinkState, LinkStatus, PeerCluster, Standing, View};
 use flotilla_topology::ids::ClusterId;
@@ -189,7 +189,7 @@ impl State {
     }
 
     /// Reports unfinished reconciliations, during which tombstones accumulate.
-    pub(in crate::state) fn level_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn level_problems(&self, lines: &mut Problems) {
         let links = self.links();
         for of in self.fenced_peers() {
             let Some(fenced) = self.durable.peers.get(&of).map(|record| &record.peer.name) else {

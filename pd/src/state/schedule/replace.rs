@@ -14,6 +14,7 @@
 //! * At most [`REPLACED_PER_STEP`] group records change per step, so a step fits one transaction.
 
 use crate::state::durable::{CHANGES_MAX, GroupRecord};
+use crate::state::problems::Problems;
 use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{Placement, ReplicaInfo, ReplicaStatus};
 use flotilla_topology::ids::{Epoch, GroupId, ReplicaId, Role};
@@ -233,7 +234,7 @@ impl State {
     }
 
     /// Adds one line about the groups that are replacing a replica.
-    pub(in crate::state) fn replacement_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn replacement_problems(&self, lines: &mut Problems) {
         let changing = self.durable.groups.values().filter(|group| !group.former.is_empty());
         // A move is an operation, and its group has as many voters as before.
         let changing = changing.filter(|it| self.schedule().move_of(it.id).is_none());

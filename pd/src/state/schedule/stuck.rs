@@ -9,7 +9,7 @@
 //! The bar ends when the syncer restarts, and does not apply to the only syncer.
 
 use crate::state::State;
-use crate::state::problems::count_groups;
+use crate::state::problems::{Problems, count_groups};
 use flotilla_topology::ids::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,7 @@ impl State {
 
     /// A line for each syncer that has not started to follow its groups. A group that was followed
     /// before reports the problem in its link status.
-    pub(in crate::state) fn stuck_problems(&self, lines: &mut Vec<String>) {
+    pub(in crate::state) fn stuck_problems(&self, lines: &mut Problems) {
         let (_, holders) = self.waiting_for(REPORT_AFTER_MS);
         for (name, mut groups) in holders {
             let ready = |id: &GroupId| {

@@ -2,7 +2,7 @@
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;
-use crate::state::problems::named_groups;
+use crate::state::problems::{Problems, named_groups};
 use flotilla_topology::api::SplitProgress;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::{Split, SplitPhase};
@@ -12,6 +12,11 @@ const UNATTENDED_MS: u64 = 30_000;
 /// The time that groups get to start or open, elect leaders, and report that.
 const GRACE_MS: u64 = 8_000;
 
+enum SplitLine {
+    Notice(String),
+    Problem(String),
+}
+
 impl State {
     /// Whether a group is a child that was only just created. No client waits for its election.
     pub(in crate::state) fn is_starting_child(&self, group: &GroupRecord) -> bool {
@@ -20,14 +25,20 @@ impl State {
     }
 
     pub(in crate::state) fn split_notices(&self, lines: &mut Vec<String>) {
-        lines.extend(self.splits().filter_map(|(id, split)| self.split_line(id, split).ok()));
+        for (id, split) in self.splits() {
+            if let SplitLine::Notice(line) = self.split_line(id, split) {
+                lines.push(line);
+            }
+        }
         self.split_home_notices(lines);
     }
 
-    /// Those of the splits that only copy, and so affect no client, or those of the others.
-    pub(in crate::state) fn split_problems(&self, lines: &mut Vec<String>, copying: bool) {
-        let splits = self.splits().filter(|(_, it)| (it.phase == SplitPhase::Copying) == copying);
-        lines.extend(splits.filter_map(|(id, split)| self.split_line(id, split).err()));
+    pub(in crate::state) fn split_problems(&self, lines: &mut Problems) {
+        for (id, split) in self.splits() {
+            if let SplitLine::Problem(line) = self.split_line(id, split) {
+                lines.push_of_groups(split.phase == SplitPhase::Copying, line);
+            }
+        }
     }
 
     /// The cause and the remedy, once an inherited pause has lasted too long.
@@ -40,8 +51,7 @@ impl State {
         })
     }
 
-    /// A notice, or a problem as the error.
-    fn split_line(&self, staging: NamespaceId, split: Split) -> Result<String, String> {
+    fn split_line(&self, staging: NamespaceId, split: Split) -> SplitLine {
         let (name, activity) =
             (&self.info_of(split.target).spec.name, self.split_activity(staging));
         let idle_ms = self.live.now_ms - activity.active_ms;
@@ -51,10 +61,10 @@ impl State {
         if self.has_inherited_pause(staging, split)
             && let Some(problem) = self.inherited_pause_problem(name)
         {
-            return Err(problem);
+            return SplitLine::Problem(problem);
         }
         if idle_ms >= UNATTENDED_MS {
-            return Err(format!(
+            return SplitLine::Problem(format!(
                 "no command has worked on the split of namespace `{name}` for {} s, and its copy \
                  takes disk space: {}",
                 idle_ms / 1000,
@@ -75,7 +85,9 @@ impl State {
             Err(refusal) => vec![refusal.0],
         };
         let state = [vec![state], waits].concat().join("; ");
-        Ok(format!("namespace `{name}` is being split into {partitions} partitions: {state}"))
+        SplitLine::Notice(format!(
+            "namespace `{name}` is being split into {partitions} partitions: {state}"
+        ))
     }
 
     fn old_groups_line(
@@ -83,11 +95,11 @@ impl State {
         staging: NamespaceId,
         split: Split,
         swapped_for_ms: u64,
-    ) -> Result<String, String> {
+    ) -> SplitLine {
         let (name, old) = (&self.info_of(split.target).spec.name, &self.info_of(staging).spec.name);
         let unfilled = self.unfilled_children(split.target);
         if !unfilled.is_empty() {
-            return Err(format!(
+            return SplitLine::Problem(format!(
                 "namespace `{name}` does not serve the slots of {}: rows were lost during its \
                  split; copy them again from the old groups with `flotilla namespace split {name} \
                  --partitions {} --yes`",
@@ -98,12 +110,14 @@ impl State {
         let kept = format!("namespace `{name}` is split, and its old groups are kept");
         if !self.children_have_opened(split) {
             return match self.children_serve(split) {
-                _ if swapped_for_ms < GRACE_MS => Ok(format!("{kept} until the new ones serve")),
-                true => Err(format!(
+                _ if swapped_for_ms < GRACE_MS => {
+                    SplitLine::Notice(format!("{kept} until the new ones serve"))
+                }
+                true => SplitLine::Problem(format!(
                     "{kept} because a new group has lost its data: they never serve again, so \
                      restore a backup, and then run `flotilla namespace drop {old}`"
                 )),
-                false => Err(format!(
+                false => SplitLine::Problem(format!(
                     "{kept} because a new group does not serve: start the nodes that are down, \
                      and check the logs of the others"
                 )),
@@ -117,11 +131,13 @@ impl State {
                 && holds.iter().any(|(held, id)| *held == staging && *id == archive.id)
         });
         let Some(archive) = stopped else {
-            return Ok(format!("{kept} until every archive and export has read them"));
+            return SplitLine::Notice(format!(
+                "{kept} until every archive and export has read them"
+            ));
         };
         let (kind, command) =
             if archive.export { ("export", "export") } else { ("archive", "backup") };
-        Err(format!(
+        SplitLine::Problem(format!(
             "{kept} for {kind} {0}, which has not read them to their end: check its `flotilla \
              {command} --follow`, or end it with `flotilla {command} --release {0}`",
             archive.id

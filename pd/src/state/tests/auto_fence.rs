@@ -124,7 +124,7 @@ fn who_is_away_beyond_its_budget_is_fenced_when_the_others_agree() {
     three.north_is_away();
     three.pass(59);
     assert_eq!(three.north(), (Standing::Live, false));
-    let problems = three.world.state.problems().lines;
+    let problems = three.world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.contains("beyond its backlog budget for 5")));
     let epoch = three.world.state.map().epoch;
     three.pass(5);
@@ -293,7 +293,7 @@ fn who_is_fenced_is_remembered_until_the_others_have_merged_what_was_had_of_it()
     three.north_is_away();
     three.world.ask(link(LinkOp::Fence));
     let has_problem = |three: &Three, words: &str| {
-        let problems = three.world.state.problems().lines;
+        let problems = three.world.state.status().cluster.problems;
         problems
             .iter()
             .any(|line| line.contains(words) && line.contains("tombstone collection is paused"))
@@ -355,7 +355,7 @@ fn who_came_after_a_fence_is_named() {
     three.world.ask(link(LinkOp::Fence));
     (three.views[0], three.strangers) = (None, true);
     three.pass(1);
-    let problems = three.world.state.problems().lines;
+    let problems = three.world.state.status().cluster.problems;
     assert!(
         problems.iter().any(|line| line.contains("`west` does not know `north`")),
         "{problems:?}"
@@ -400,7 +400,7 @@ fn what_syncers_have_not_told_yet_is_no_problem() {
     three.views[0] = Some(View::Fenced);
     three.pass(20);
     levelling(&mut three, LinkState::Live, None);
-    let problems = three.world.state.problems().lines;
+    let problems = three.world.state.status().cluster.problems;
     assert!(!problems.iter().any(|line| line.contains("`west`")), "{problems:?}");
     let reason = three.world.refused(link(LinkOp::Remove));
     assert!(reason.contains("have not reported yet"), "{reason}");
@@ -456,6 +456,6 @@ fn a_live_link_to_which_nothing_comes_is_a_problem() {
     let links = three.world.held("s1").iter().map(|one| live(one.group)).collect();
     let (name, views) = ("s1".into(), vec![]);
     three.world.ask(PdRequest::SyncerHeartbeat { name, links: Some(links), views });
-    let problems = three.world.state.problems().lines;
+    let problems = three.world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.contains("90 s behind")), "{problems:?}");
 }

@@ -42,7 +42,7 @@ fn every_syncer_with_a_newer_map_is_refused_but_only_some_are_named() {
         let answer = ahead(&mut world, &format!("syncer/s{number}"), 90);
         assert!(matches!(answer, Some(PdResponse::Behind { .. })), "{answer:?}");
     }
-    let problems = world.state.problems().lines.concat();
+    let problems = world.state.status().cluster.problems.concat();
     assert_eq!(problems.matches("delete map.json").count(), SYNCERS_AHEAD_MAX);
 }
 
@@ -105,7 +105,7 @@ fn a_store_that_is_made_of_a_map_has_all_that_the_map_tells_and_gives_no_number_
     assert!(map.mesh_version > lost.mesh_version);
     assert_eq!((&map.groups, &map.namespaces), (&lost.groups, &lost.namespaces));
     assert_eq!((&map.peers, map.next_group), (&lost.peers, lost.next_group));
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.contains("`north`") && line.contains("was removed")));
 
     // A node that has lost its directory, and so its votes, is still refused.

@@ -48,9 +48,9 @@ impl World {
     }
 
     fn home_problems(&self) -> String {
-        let mut lines = Vec::new();
+        let mut lines = crate::state::problems::Problems::default();
         self.state.home_problems(&mut lines);
-        lines.join("\n")
+        Vec::from_iter(lines.found.into_iter().map(|it| it.text)).join("\n")
     }
 }
 

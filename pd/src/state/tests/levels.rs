@@ -162,7 +162,13 @@ fn an_older_peer_is_a_notice_while_it_is_fenced_and_a_problem_once_its_return_fa
     world.register_syncer("s1");
     world.hear_peer(1, OLD);
     let is_problem = |world: &World| {
-        world.state.problems().lines.concat().contains("`west` is returning at format level 1")
+        world
+            .state
+            .status()
+            .cluster
+            .problems
+            .concat()
+            .contains("`west` is returning at format level 1")
     };
     let link = |op| PdRequest::Link { peer: "west".into(), op, dry_run: false };
     world.ask(link(LinkOp::Fence));

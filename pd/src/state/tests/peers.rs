@@ -53,7 +53,7 @@ fn pauses_and_epochs_survive_restarts_and_bear_repeating() {
     let before = world.state.map().clone();
     assert!(world.does("2", LinkOp::Pause).contains("already paused"), "by id, and again");
     assert_eq!(before.epoch, world.state.map().epoch);
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.contains("link resume west")), "{problems:?}");
     world.does("west", LinkOp::Rewind);
     assert!(world.does("west", LinkOp::Merge).contains("starts after `flotilla link resume"));
@@ -190,7 +190,7 @@ fn a_peer_stays_when_the_file_of_the_pd_that_leads_now_lacks_it() {
     world.does("north", LinkOp::Pause);
     let before = (world.peer("north"), world.mesh());
     let has_problem = |world: &World| {
-        let problems = world.state.problems().lines;
+        let problems = world.state.status().cluster.problems;
         problems.iter().any(|line| line.contains("`north` is not in the topology file of this PD"))
     };
     for (file, lacks_it) in [(old_file, true), (new_file, false)] {
@@ -286,7 +286,7 @@ fn a_peer_is_removed_only_when_nobody_counts_on_it() {
     assert_eq!((world.peer("west"), world.mesh()), (None, 2));
     world.restart();
     assert_eq!(world.peer("west"), None, "though the file still lists it");
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(problems.iter().any(|line| line.contains("take it out of the file")), "{problems:?}");
     let reason = world.refuses("west", LinkOp::Add { peer: peer(2, "west") });
     assert!(reason.contains("is in the topology file"), "other addresses: {reason}");

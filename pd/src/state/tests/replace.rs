@@ -63,7 +63,7 @@ fn a_former_replica_counts_until_its_successor_votes() {
         groups.flat_map(|group| &group.former).map(|r| r.node.clone()).collect::<Vec<_>>()
     };
     assert_eq!(former(&world), ["n3"; 8], "should it come back, it goes on");
-    let problems = world.state.problems().lines;
+    let problems = world.state.status().cluster.problems;
     assert!(
         problems.iter().any(|line| line.contains("8 groups are replacing a replica")),
         "{problems:?}"

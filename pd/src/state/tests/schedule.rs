@@ -260,7 +260,7 @@ fn a_wiped_node_without_data_keeps_its_leaders_and_is_no_part_of_a_quorum() {
     assert!(before > 0 && led(&cluster) == before, "a transfer would start the snapshots over");
     cluster.kill("a1");
     cluster.run(SILENCE_MS + 5_000);
-    let problems = cluster.world.state.problems().lines.join("\n");
+    let problems = cluster.world.state.status().cluster.problems.join("\n");
     assert!(problems.contains("1 of 3 replicas are up: start a1;"), "{problems}");
 }
 

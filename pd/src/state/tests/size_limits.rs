@@ -81,10 +81,7 @@ fn a_limit_warns_from_80_percent_refuses_above_100_and_lifts_below_95() {
 fn an_exceeded_limit_does_not_stop_a_switchover() {
     let mut world = limited();
     report(&mut world, &NODES, 10);
-    let local = |world: &World| {
-        let problems = world.state.problems();
-        problems.first_local.map(|index| problems.lines[index].clone())
-    };
+    let local = |world: &World| world.state.status().blocking_problem();
     world.register_syncer("s1");
     let before = local(&world);
     report(&mut world, &NODES, 200);

@@ -373,9 +373,9 @@ fn old_groups_that_stay_do_not_hold_back_balancing() {
 #[test]
 fn a_split_is_a_notice_until_its_command_falls_silent() {
     let mut world = cluster(1);
-    let before = world.state.problems().lines;
+    let before = world.state.status().cluster.problems;
     assert_eq!(start(&mut world, 4), Ok(true));
-    assert_eq!(world.state.problems().lines, before);
+    assert_eq!(world.state.status().cluster.problems, before);
     world.pass(30_000, &["n1", "n2", "n3"], &[]);
     assert!(world.has_problem("`flotilla namespace split jobs --partitions 4 --yes`"));
     let progress = SplitProgress { percent: 40, eta_seconds: Some(9) };

@@ -64,7 +64,8 @@ fn a_rebuilt_store_waits_for_a_current_copy_of_the_users_or_a_reset() {
     store(&mut records, &Durable::default().changes(&durable));
 
     let mut world = restarted(&before, records.clone());
-    let is_reported = |world: &World| world.state.problems().lines.concat().contains("users.json");
+    let is_reported =
+        |world: &World| world.state.status().cluster.problems.concat().contains("users.json");
     assert_eq!(world.state.map().users_version, table.version);
     assert!(world.refused(create("c", "on")).contains("users.json") && is_reported(&world));
     assert!(!ask(&mut world, PdRequest::RestoreUsers { table: older }).1);

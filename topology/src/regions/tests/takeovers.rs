@@ -5,6 +5,7 @@ use crate::api::{
     CutOff, FailoverPolicy, HomeState, IncompleteGroup, LinkReason, LinkState, LinkStatus,
     LosslessTakeover, PeerCluster, Standing, Status,
 };
+use crate::api::{Problem, Topic};
 use crate::ids::ClusterId;
 use crate::regions::{Action, CrisisKind, NextStep, Regions, Severity, Summary, cap_notices};
 use crate::stamp::Hlc;
@@ -405,6 +406,36 @@ fn the_problem_of_one_cluster_comes_before_the_link_problem_of_another() {
     assert_eq!(advice(&[&east, &west]), "Fix this in `west`: upgrade.");
     west.facts.region_problems = vec![0];
     assert_eq!(advice(&[&east, &west]), "Fix this in `east`: the link is behind.");
+}
+
+fn report(at: &mut Status, problems: &[(Topic, Option<ClusterId>, &str)]) {
+    let typed = problems.iter().map(|&(topic, peer, text)| Problem {
+        topic,
+        peer,
+        text: text.to_owned(),
+        ..Problem::default()
+    });
+    at.problems = at.facts.set_problems(typed.collect());
+}
+
+#[test]
+fn only_a_problem_in_its_peer_comes_before_a_link_problem() {
+    let [mut east, mut west] = automatic();
+    report(&mut east, &[(Topic::Local, None, "a certificate expires")]);
+    report(&mut west, &[(Topic::Links, Some(NORTH), "the link is behind")]);
+    assert_eq!(advice(&[&east, &west]), "Fix this in `west`: the link is behind.");
+    report(&mut west, &[(Topic::Links, Some(EAST), "the link is behind")]);
+    assert_eq!(advice(&[&east, &west]), "Fix this in `east`: a certificate expires.");
+}
+
+#[test]
+fn a_lost_region_explains_the_problems_that_name_it_and_none_with_a_third_one() {
+    let [_, mut west] = replaced();
+    let problems = [(Topic::Links, Some(NORTH), "behind"), (Topic::Regions, Some(EAST), "fenced")];
+    report(&mut west, &problems);
+    assert_eq!(summary(&[&west]).consequences["west"], [1]);
+    west.facts.unheard_voters.insert(ClusterId(9));
+    assert_eq!(summary(&[&west]).consequences["west"], [1], "also without the witness");
 }
 
 #[test]

@@ -62,5 +62,5 @@ pub(super) async fn await_started(clusters: &[Cluster], steps: &Steps) {
 async fn local_problem(cluster: &Cluster) -> Option<String> {
     cluster.refresh().await;
     let Some(status) = cluster.recent_status() else { return Some("no PD answers".to_owned()) };
-    status.problems.get(status.facts.first_local_problem?).cloned()
+    status.blocking_problem()
 }

@@ -45,7 +45,7 @@ impl Cluster {
     }
 
     fn problems(&self) -> Vec<String> {
-        self.world.state.problems().lines
+        self.world.state.status().cluster.problems
     }
 
     #[track_caller]
