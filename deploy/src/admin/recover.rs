@@ -15,11 +15,12 @@ use crate::serve;
 use anyhow::{bail, ensure};
 use clap::Args;
 use flotilla_procedures::clusters::{Clusters, timed_out};
+use flotilla_procedures::course::{Course, Waited};
 use flotilla_procedures::report::{Acknowledged, Report};
 use flotilla_topology::api::Status;
 use flotilla_topology::regions::{Action, Regions};
 use flotilla_topology::units::parse_duration;
-use plan::{Advice, Course, Obstacle};
+use plan::{Advice, Obstacle, is_futile};
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
@@ -65,22 +66,22 @@ async fn recover(
     known: &[Known],
     report: &mut Report,
 ) -> anyhow::Result<()> {
-    let mut course = Course::default();
-    let mut deadline = Instant::now() + args.timeout;
+    let (mut course, mut taken) = (Course::until(Instant::now() + args.timeout), Vec::new());
     let mut approved: Option<Step> = None;
     loop {
         let (statuses, silent) = read(clusters, known).await?;
         let (advice, why) = Box::pin(advise(clusters, &statuses, &silent)).await;
         let now = Instant::now();
-        let (is_due, is_late) = (course.is_due(&advice, now) || args.dry_run, now >= deadline);
+        let delay = match (&advice, args.dry_run) {
+            (_, false) => advice.delay(&taken),
+            (Advice::Wait | Advice::Stop(Obstacle::NoTakeover), true) => None,
+            (_, true) => Some(Duration::ZERO),
+        };
+        let (is_due, is_late) = (course.is_due(advice.clone(), delay, now), now >= course.deadline);
         match advice {
             Advice::Healthy => {
                 report.say("all regions are healthy");
                 conclude(&statuses, report);
-                return Ok(());
-            }
-            Advice::Wait | Advice::Stop(Obstacle::NoTakeover) if args.dry_run => {
-                report.say(format!("it would now wait: {why}"));
                 return Ok(());
             }
             Advice::Stop(obstacle) if is_due || (is_late && obstacle != Obstacle::NoTakeover) => {
@@ -90,33 +91,34 @@ async fn recover(
                 }
                 return Err(obstacle.error(&why));
             }
-            Advice::Take(step) if is_due && course.is_futile(&step) => {
+            Advice::Take(step) if is_due && is_futile(&step, &taken) => {
                 bail!("stopped, because {step} has not changed the status: {why}")
             }
             _ if is_late && !args.dry_run => return Err(timed_out(why.trim_end_matches('.'))),
             Advice::Take(step) if is_due => {
                 if approved.take().as_ref() != Some(&step) {
                     report.say(format!("crisis: {why}"));
-                    report.say(format!("step {}: {step}", course.steps_taken() + 1));
+                    report.say(format!("step {}: {step}", taken.len() + 1));
                     if !args.yes && !args.dry_run {
                         confirm()?;
                         // The answer may have taken long, so the status is read again.
-                        deadline += now.elapsed();
+                        course.deadline += now.elapsed();
                         approved = Some(step);
                         continue;
                     }
                 }
-                Box::pin(step.run(clusters, args.out.as_deref(), deadline, report)).await?;
+                Box::pin(step.run(clusters, args.out.as_deref(), course.deadline, report)).await?;
                 if args.dry_run {
                     return Ok(());
                 }
-                course.record(step);
+                course.restart();
+                taken.push(step);
             }
-            _ => {
-                if let Some(line) = course.progress(&statuses, &why, now, deadline) {
-                    report.print(&line);
-                }
-            }
+            _ => match course.wait(&advice.awaited(&statuses, &why), report).await {
+                // The next round gives the reason.
+                Waited::Again | Waited::Late => {}
+                Waited::DryRun => return Ok(()),
+            },
         }
     }
 }

@@ -4,21 +4,18 @@
 //! off (see `rewind`). A switchover then returns the namespaces that had failed over.
 
 use crate::clusters::{Clusters, Snapshot, timed_out};
+use crate::course::{Course, Waited};
 use crate::rejoin::{Rejoin, rewind};
 use crate::report::Report;
 use crate::switchover::{self, Checks};
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
-use flotilla_client::poll::{Polled, poll_until};
 use flotilla_topology::api::{HomeState, LinkOp, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Action, Defect};
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
-
-/// How often the clusters are asked while the switchover is not possible yet.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+use std::time::Instant;
 
 /// What an operator asks of a failback.
 pub struct Failback<'a> {
@@ -176,7 +173,6 @@ async fn switch_back(
     report: &mut Report,
 ) -> anyhow::Result<()> {
     let Rejoin { clusters, cluster, deadline, .. } = *rejoin;
-    let progress = report.progress("switching back", "namespaces");
     let plan = |snapshot: Snapshot| {
         let returns = |namespace: &&String| {
             let home = snapshot.home(namespace).filter(|_| rewind::is_shared(&snapshot, namespace));
@@ -187,21 +183,22 @@ async fn switch_back(
         let names: Vec<String> = namespaces.iter().filter(returns).cloned().collect();
         switchover::plan(&snapshot, cluster, &names, checks)
     };
-    let moves = poll_until(deadline, POLL_INTERVAL, async || {
-        Ok(match rejoin.read().await.map_err(|error| exit::in_a_line(&error)).and_then(plan) {
-            Ok(moves) => Polled::Ready(Some(moves)),
-            Err(_) if report.dry_run => Polled::Ready(None),
-            Err(reason) => {
-                progress(0, None, &reason);
-                Polled::Pending(timed_out(&reason))
+    let mut course = Course::until(deadline);
+    let moves = loop {
+        let why = match rejoin.read().await.map_err(|error| exit::in_a_line(&error)).and_then(plan)
+        {
+            Ok(moves) => break moves,
+            Err(why) => why,
+        };
+        match course.wait_for(&why, report).await {
+            Waited::Again => {}
+            Waited::Late => return Err(timed_out(&why)),
+            Waited::DryRun => {
+                report.changed = true;
+                report.say("a switchover then returns the namespaces that had failed over");
+                return Ok(());
             }
-        })
-    })
-    .await?;
-    let Some(moves) = moves else {
-        report.changed = true;
-        report.say("a switchover then returns the namespaces that had failed over");
-        return Ok(());
+        }
     };
     switchover::execute(clusters, cluster, moves, deadline, report).await
 }

@@ -9,6 +9,7 @@
 //! This crate is internal to Flotilla: its API may change in any release.
 
 pub mod clusters;
+pub mod course;
 pub mod failback;
 pub mod failover;
 pub mod fence;

@@ -483,3 +483,15 @@ fn a_wiped_cluster_creates_the_namespaces_whose_automatic_home_is_elsewhere() {
         assert!(requests.is_empty(), "{case}: {requests:?}");
     }
 }
+
+#[test]
+fn a_finished_rewind_is_not_repeated_while_the_groups_have_yet_to_report() {
+    let mut all = Snapshot::healthy();
+    all.assign(EAST, Home { epoch: 4, cluster: WEST }, HomeState::Closing);
+    all.at(EAST).map.homes[0].discard =
+        Some(Discard { incarnation: Incarnation(2), cut_off_ms: 9 });
+    let due = |all: &Snapshot, stage| rejoin::rewinds_due(all, EAST, stage).len();
+    assert_eq!([rejoin::Stage::Start, rejoin::Stage::Raised].map(|it| due(&all, it)), [1, 0]);
+    all.state_at(EAST).state = HomeState::ReadOnly;
+    assert_eq!(due(&all, rejoin::Stage::Raised), 1, "a group has reported, and was not rewound");
+}

@@ -12,6 +12,7 @@ use anyhow::bail;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::split::{Event, Splitter, stop_at};
 use flotilla_procedures::clusters::{Clusters, timed_out};
+use flotilla_procedures::course::{Course, Waited};
 use flotilla_procedures::report::Report;
 use flotilla_procedures::switchover::Checks;
 use flotilla_topology::api::{PdRequest, SchedulePlan, SplitRequest};
@@ -21,9 +22,6 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 const REPEAT: &str = "; repeat this command to resume";
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// A wait is announced after this time, and its reason again as often if it has changed.
-const PRINT_INTERVAL: Duration = Duration::from_secs(3);
 /// The defaults of `flotilla switchover`.
 const SWITCHOVER: Checks = Checks { max_lag: Duration::from_secs(5), force: false };
 /// A run needs about six steps for each cluster, unless another command undoes them.
@@ -35,19 +33,17 @@ struct Run<'a> {
     clusters: Clusters,
     report: Report,
     stop: Stop,
-    /// When the last step ended.
-    progressed: Instant,
-    /// The last reason for waiting that was printed since, and when.
-    printed: (String, Instant),
+    /// Its deadline moves on with each step.
+    course: Course,
 }
 
 pub fn run(args: &SplitArgs) -> anyhow::Result<ExitCode> {
     let clusters = pds::clusters(args.operator.state())?;
     let dry_run = args.operator.dry_run || !(args.yes || args.cancel);
     serve::block_on(async {
-        let (report, now) = (Report::new(Terminal { json: args.json }, dry_run), Instant::now());
-        let (stop, printed) = (Stop::listen()?, (String::new(), now));
-        let mut run = Run { args, clusters, report, stop, progressed: now, printed };
+        let (report, stop) = (Report::new(Terminal { json: args.json }, dry_run), Stop::listen()?);
+        let course = Course::until(Instant::now() + args.timeout);
+        let mut run = Run { args, clusters, report, stop, course };
         let next = match args.partitions.filter(|_| !args.cancel) {
             Some(partitions) => run.split_all(partitions).await?,
             None => run.cancel().await.map(|()| None)?,
@@ -108,7 +104,7 @@ impl Run<'_> {
                 self.wait(reason).await?;
             } else {
                 steps_left -= 1;
-                (self.progressed, self.printed) = (Instant::now(), (String::new(), Instant::now()));
+                self.course = Course::until(Instant::now() + self.args.timeout);
             }
         }
         bail!("something else keeps changing `{name}` or its home: see `flotilla status`")
@@ -260,15 +256,11 @@ impl Run<'_> {
     }
 
     async fn wait(&mut self, reason: String) -> anyhow::Result<()> {
-        if self.progressed.elapsed() >= self.args.timeout {
-            return Err(timed_out(&reason));
-        }
-        if self.printed.0 != reason && self.printed.1.elapsed() >= PRINT_INTERVAL {
-            self.report.print(&format!("waiting: {reason}"));
-            self.printed = (reason, Instant::now());
-        }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => Ok(()),
+            waited = self.course.wait_for(&reason, &mut self.report) => match waited {
+                Waited::Again => Ok(()),
+                Waited::DryRun | Waited::Late => Err(timed_out(&reason)),
+            },
             _ = self.stop.asked() => Err(access::interrupted(REPEAT)),
         }
     }

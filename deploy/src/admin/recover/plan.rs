@@ -2,18 +2,13 @@
 
 use super::step::Step;
 use crate::exit::{self, Exit};
+use flotilla_procedures::course::{GIVE_UP_AFTER, STEP_AFTER};
 use flotilla_topology::api::{LinkState, Status, Topic};
 use flotilla_topology::regions::{
     Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy, TAKEOVER_WAIT,
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// How long the status must advise a step before it is taken. Reports are a second or two old.
-pub const STEP_AFTER: Duration = Duration::from_secs(2);
-/// How long a reason to give up must last. The status shows any change within this time.
-pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
-/// How often the progress of a wait is printed.
-pub const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often one step is taken, with others in between.
 pub const REPEATS_MAX: usize = 2;
 
@@ -167,75 +162,29 @@ fn problems_about(at: &Status, topic: Topic) -> Option<String> {
     (!problems.is_empty()).then(|| format!("in `{}`, {}", at.map.name, problems.join("; ")))
 }
 
-/// What one run has seen and done.
-#[derive(Debug, Default)]
-pub struct Course {
-    /// The last advice, and since when it has been the same.
-    steady: Option<(Advice, Instant)>,
-    /// When the wait under that advice was last printed.
-    printed: Option<Instant>,
-    taken: Vec<Step>,
-}
-
-impl Course {
-    /// Notes the current advice, and returns whether it has lasted long enough to act on.
-    pub fn is_due(&mut self, advice: &Advice, now: Instant) -> bool {
-        let since = match &self.steady {
-            Some((last, since)) if last == advice => *since,
-            _ => {
-                self.printed = None;
-                now
-            }
-        };
-        self.steady = Some((advice.clone(), since));
-        self.delay(advice).is_some_and(|delay| now.duration_since(since) >= delay)
-    }
-
-    /// How long an advice must last. `None` if only `--timeout` ends the wait.
-    fn delay(&self, advice: &Advice) -> Option<Duration> {
-        match advice {
+impl Advice {
+    /// How long it must last after the steps `taken`. `None` if only `--timeout` ends the wait.
+    pub fn delay(&self, taken: &[Step]) -> Option<Duration> {
+        match self {
             Advice::Healthy | Advice::Wait => None,
-            Advice::Take(step) if !self.is_futile(step) => Some(STEP_AFTER),
+            Advice::Take(step) if !is_futile(step, taken) => Some(STEP_AFTER),
             Advice::Stop(Obstacle::NoTakeover) => Some(TAKEOVER_WAIT),
             Advice::Take(_) | Advice::Stop(_) => Some(GIVE_UP_AFTER),
         }
     }
 
-    /// A line about the current wait, when it begins and then after each [`PRINT_INTERVAL`].
-    pub fn progress(
-        &mut self,
-        statuses: &[Status],
-        why: &str,
-        now: Instant,
-        deadline: Instant,
-    ) -> Option<String> {
-        let (advice, since) = self.steady.clone()?;
-        if self.printed.is_some_and(|at| now < at + PRINT_INTERVAL) {
-            return None;
-        }
-        self.printed = Some(now);
-        let end = self.delay(&advice).map_or(deadline, |delay| deadline.min(since + delay));
-        let [waited, limit] = [now, end].map(|it| it.duration_since(since).as_secs());
-        let mut parts = vec![match advice {
+    /// What a wait under it is for.
+    pub fn awaited(&self, statuses: &[Status], why: &str) -> String {
+        let mut parts = vec![match self {
             Advice::Take(step) => format!("checking that the status still advises {step}"),
             _ => why.trim_end_matches('.').to_owned(),
         }];
         parts.extend(statuses.iter().flat_map(work_in_progress));
-        Some(format!("waiting ({waited} s of at most {limit} s): {}", parts.join("; ")))
+        parts.join("; ")
     }
+}
 
-    /// Whether a step has changed nothing, or the remedies go in a circle.
-    pub fn is_futile(&self, step: &Step) -> bool {
-        self.taken.last() == Some(step)
-            || self.taken.iter().filter(|it| *it == step).count() >= REPEATS_MAX
-    }
-
-    pub fn record(&mut self, step: Step) {
-        self.taken.push(step);
-        self.steady = None;
-    }
-
-    pub fn steps_taken(&self) -> usize {
-        self.taken.len()
-    }
+/// Whether a step has changed nothing, or the remedies go in a circle.
+pub fn is_futile(step: &Step, taken: &[Step]) -> bool {
+    taken.last() == Some(step) || taken.iter().filter(|it| *it == step).count() >= REPEATS_MAX
 }

@@ -1,15 +1,13 @@
 use super::fence::exposed;
-use super::plan::{
-    Advice, Course, GIVE_UP_AFTER, Obstacle, PRINT_INTERVAL, REPEATS_MAX, STEP_AFTER,
-};
+use super::plan::{Advice, Obstacle, REPEATS_MAX, is_futile};
 use super::step::Step;
+use flotilla_procedures::course::{GIVE_UP_AFTER, STEP_AFTER};
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, ClusterStatus, Home, LinkState, LinkStatus, MemberHealth,
     NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster, Problem, Spared, Standing, Status,
 };
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Role};
 use flotilla_topology::regions::{Action, Regions, Remedy, TAKEOVER_WAIT};
-use std::time::Instant;
 
 fn advice(change: impl FnOnce(&mut Remedy)) -> Advice {
     let mut remedy = Remedy::default();
@@ -82,20 +80,10 @@ fn a_takeover_is_awaited_for_as_long_as_the_status_advises() {
 }
 
 #[test]
-fn a_wait_is_shown_at_once_and_then_at_intervals() {
-    let (mut course, start) = (Course::default(), Instant::now());
+fn a_wait_names_the_work_in_progress() {
     let mut statuses = [east_with(Standing::Live)];
     statuses[0].links.push(LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Merging));
-    let mut line = |advice: Advice, now: Instant| {
-        assert!(!course.is_due(&advice, now));
-        course.progress(&statuses, "Wait.", now, start + TAKEOVER_WAIT * 2)
-    };
-    let first = line(Advice::Wait, start).unwrap();
-    assert_eq!(first, "waiting (0 s of at most 60 s): Wait; running full syncs from `east`: 1");
-    assert_eq!(line(Advice::Wait, start + PRINT_INTERVAL / 2), None);
-    let later = start + PRINT_INTERVAL;
-    assert!(line(Advice::Wait, later).unwrap().contains("(5 s of at most 60 s)"));
-    assert!(line(Advice::Stop(Obstacle::Down), later).unwrap().contains("(0 s of at most 10 s)"));
+    assert_eq!(Advice::Wait.awaited(&statuses, "Wait."), "Wait; running full syncs from `east`: 1");
 }
 
 #[test]
@@ -205,41 +193,22 @@ fn a_problem_that_needs_an_operator_stops_the_command_once_nothing_else_may_pass
 }
 
 #[test]
-fn advice_counts_only_once_it_has_lasted() {
-    let step = Advice::Take(Step::Rejoin("west".into()));
-    for (advice, time) in [
-        (step, STEP_AFTER),
-        (Advice::Stop(Obstacle::Down), GIVE_UP_AFTER),
-        (Advice::Stop(Obstacle::NoTakeover), TAKEOVER_WAIT),
-    ] {
-        let (mut course, start) = (Course::default(), Instant::now());
-        assert!(!course.is_due(&advice, start));
-        assert!(!course.is_due(&advice, start + time / 2));
-        assert!(!course.is_due(&Advice::Wait, start + time / 2));
-        assert!(!course.is_due(&advice, start + time), "it was interrupted");
-        assert!(course.is_due(&advice, start + time * 2));
-    }
-}
-
-#[test]
-fn a_step_that_changes_nothing_is_futile_once_the_status_has_caught_up() {
-    let (mut course, start) = (Course::default(), Instant::now());
+fn a_step_is_taken_soon_and_given_up_only_once_the_status_has_caught_up() {
     let step = Step::Failback("east".into());
-    let (again, finished) = (Advice::Take(step.clone()), start + GIVE_UP_AFTER);
-    assert!(!course.is_due(&again, start) && !course.is_futile(&step));
-    course.record(step.clone());
-    assert!(!course.is_due(&again, finished));
-    assert!(!course.is_due(&again, finished + STEP_AFTER));
-    assert!(course.is_due(&again, finished + GIVE_UP_AFTER) && course.is_futile(&step));
+    let again = Advice::Take(step.clone());
+    assert_eq!(again.delay(&[]), Some(STEP_AFTER));
+    assert_eq!(again.delay(&[step]), Some(GIVE_UP_AFTER));
+    assert_eq!(Advice::Stop(Obstacle::Down).delay(&[]), Some(GIVE_UP_AFTER));
+    assert_eq!(Advice::Stop(Obstacle::NoTakeover).delay(&[]), Some(TAKEOVER_WAIT));
+    assert_eq!(Advice::Wait.delay(&[]), None);
 }
 
 #[test]
 fn steps_that_undo_each_other_are_futile() {
-    let mut course = Course::default();
-    let steps = ["east", "west"].map(|name| Step::Rejoin(name.into()));
+    let (steps, mut taken) = (["east", "west"].map(|name| Step::Rejoin(name.into())), Vec::new());
     for step in steps.iter().cycle().take(2 * REPEATS_MAX) {
-        assert!(!course.is_futile(step));
-        course.record(step.clone());
+        assert!(!is_futile(step, &taken));
+        taken.push(step.clone());
     }
-    assert!(course.is_futile(&steps[0]));
+    assert!(is_futile(&steps[0], &taken));
 }

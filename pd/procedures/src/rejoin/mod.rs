@@ -17,25 +17,19 @@ mod plan;
 pub(crate) mod rewind;
 
 use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
+use crate::course::{Course, GIVE_UP_AFTER, STEP_AFTER, Waited};
 use crate::report::Report;
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{HomeState, LinkOp, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Action;
-use plan::{Mesh, Stage, Step, how_to_resume};
+pub(crate) use plan::Stage;
+use plan::{Mesh, Step, how_to_resume};
+use std::mem::discriminant;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How often the clusters are asked.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Polls in a row that must find every link live: a syncer reports once a second.
-const LIVE_POLLS: u32 = 4;
-/// Polls in a row that must find an obstacle to a rejoin that has begun. A stopped link is checked
-/// again after 5 s.
-const OBSTACLE_POLLS: u32 = 20;
-/// How often the reason for waiting is printed.
-const PRINT_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a dry run waits for the links to report a verdict.
 const DRY_RUN_WAIT: Duration = Duration::from_secs(10);
 /// The time for a cluster's groups to commit a fence, with one election. They do not report it.
@@ -57,6 +51,21 @@ pub struct Rejoin<'a> {
     pub deadline: Instant,
 }
 
+/// The rewinds that a rejoin at this stage must begin.
+pub(crate) fn rewinds_due(
+    snapshot: &Snapshot,
+    cluster: ClusterId,
+    stage: Stage,
+) -> Vec<rewind::Stale> {
+    let mut due = rewind::due(snapshot, cluster);
+    if stage == Stage::Raised {
+        // Until its groups report in the new incarnation, a finished rewind looks due again.
+        let state = |name: &str| snapshot.statuses[&cluster].home(name).map(|home| home.state);
+        due.retain(|it| state(&it.namespace) != Some(HomeState::Closing));
+    }
+    due
+}
+
 impl Rejoin<'_> {
     /// As [`Rejoin::run`], but refuses a cluster that needs a failback.
     pub async fn run_unless_cut_off(&self, report: &mut Report) -> anyhow::Result<()> {
@@ -76,8 +85,8 @@ impl Rejoin<'_> {
         self.adopt_fences(&mut first, report).await?;
         // Nothing else is changed unless every PD answers. Afterwards one may be restarting.
         let mut snapshot = Ok(self.complete(first)?);
-        let (began, mut printed) = (Instant::now(), Instant::now());
-        let (mut stage, mut live_polls, mut obstacle_polls) = (Stage::Start, 0, 0);
+        let (mut stage, mut course) = (Stage::Start, Course::until(self.deadline));
+        course.dry_run_until += DRY_RUN_WAIT;
         // Set from each forced raise until every PD has stored the request to compare all rows.
         let mut must_compare_all = false;
         loop {
@@ -95,13 +104,26 @@ impl Rejoin<'_> {
                 Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
                 Err(error) => Step::Wait(exit::in_a_line(error)),
             };
-            live_polls = if matches!(step, Step::Done(_)) { live_polls + 1 } else { 0 };
-            obstacle_polls = if matches!(step, Step::Refuse(_)) { obstacle_polls + 1 } else { 0 };
-            let is_late = Instant::now() >= self.deadline;
-            match step {
-                Step::Refuse(why) if stage != Stage::Raised || obstacle_polls >= OBSTACLE_POLLS => {
-                    bail!("refused: {why}")
+            // A stopped link is checked again after 5 s, so an obstacle may pass once it has begun.
+            let (delay, why) = match &step {
+                Step::Done(_) => (Some(STEP_AFTER), "checking that all links stay live".to_owned()),
+                Step::Refuse(why) if stage == Stage::Raised => (Some(GIVE_UP_AFTER), why.clone()),
+                Step::Wait(why) => (None, why.clone()),
+                _ => (Some(Duration::ZERO), String::new()),
+            };
+            if !course.is_due(discriminant(&step), delay, Instant::now()) {
+                match course.wait(&why, report).await {
+                    Waited::Again => snapshot = self.read().await,
+                    Waited::DryRun => return Ok(()),
+                    Waited::Late => {
+                        let advice = how_to_resume(stage, self.force && !must_compare_all);
+                        return Err(Exit::error(exit::TIMED_OUT, format!("{why}; {advice}")));
+                    }
                 }
+                continue;
+            }
+            match step {
+                Step::Refuse(why) => bail!("refused: {why}"),
                 Step::Reconcile(pairs) => {
                     for (from, to) in pairs {
                         self.operate(from, to, LinkOp::Merge, report).await?;
@@ -134,28 +156,13 @@ impl Rejoin<'_> {
                         continue;
                     }
                 }
-                Step::Done(lines) if live_polls >= LIVE_POLLS => {
+                Step::Done(lines) => {
                     lines.into_iter().for_each(|line| report.say(line));
                     return Ok(());
                 }
-                Step::Wait(why)
-                    if report.dry_run && (is_late || began.elapsed() >= DRY_RUN_WAIT) =>
-                {
-                    report.say(format!("it would now wait: {why}"));
-                    return Ok(());
-                }
-                Step::Wait(why) if is_late => {
-                    let advice = how_to_resume(stage, self.force && !must_compare_all);
-                    let line = format!("{why}; {advice}");
-                    return Err(Exit::error(exit::TIMED_OUT, line));
-                }
-                Step::Wait(why) if printed.elapsed() >= PRINT_INTERVAL => {
-                    printed = Instant::now();
-                    report.print(&format!("waiting: {why}"));
-                }
-                Step::Refuse(_) | Step::Done(_) | Step::Wait(_) => {}
+                Step::Wait(_) => {}
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            course.pause().await;
             snapshot = self.read().await;
         }
     }
@@ -170,12 +177,7 @@ impl Rejoin<'_> {
         let own = snapshot.statuses[&self.cluster].clone();
         let peers = snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
         let mesh = Mesh { own, peers: peers.cloned().collect() };
-        let mut due = rewind::due(snapshot, self.cluster);
-        if *stage == Stage::Raised {
-            // Until its groups report in the new incarnation, a finished rewind looks due again.
-            let state = |namespace: &str| mesh.own.home(namespace).map(|home| home.state);
-            due.retain(|it| state(&it.namespace) != Some(HomeState::Closing));
-        }
+        let due = rewinds_due(snapshot, self.cluster, *stage);
         if *stage == Stage::Raised && !due.is_empty() {
             // A group has found only in its full sync that it had lost history.
             *stage = Stage::Start;
