@@ -104,7 +104,7 @@ impl Run<'_> {
                 self.wait(reason).await?;
             } else {
                 steps_left -= 1;
-                self.course = Course::until(Instant::now() + self.args.timeout);
+                self.renew_deadline();
             }
         }
         bail!("something else keeps changing `{name}` or its home: see `flotilla status`")
@@ -127,7 +127,7 @@ impl Run<'_> {
                 _ = self.stop.asked() => return Err(access::interrupted(REPEAT)),
             };
             waited.map_err(|it| access::exit(it).context(at.clone()))?;
-            self.progressed = Instant::now();
+            self.renew_deadline();
         }
         Ok(())
     }
@@ -255,6 +255,10 @@ impl Run<'_> {
         }
     }
 
+    fn renew_deadline(&mut self) {
+        self.course = Course::until(Instant::now() + self.args.timeout);
+    }
+
     async fn wait(&mut self, reason: String) -> anyhow::Result<()> {
         tokio::select! {
             waited = self.course.wait_for(&reason, &mut self.report) => match waited {
@@ -329,7 +333,7 @@ impl Run<'_> {
         let is_last = copies.by_cluster.values().all(|it| it.partitions == partitions);
         let at = self.clusters.name(id);
         stop_at(&at, if is_last { "all-split" } else { "standbys-split" }).await;
-        let how = (id, SWITCHOVER, self.progressed + self.args.timeout);
+        let how = (id, SWITCHOVER, self.course.deadline);
         let switched = tokio::select! {
             it = switch(&self.clusters, how, |_| Ok(copies.set.clone()), &mut self.report) => it,
             _ = self.stop.asked() => return Err(access::interrupted(REPEAT)),
