@@ -6,6 +6,7 @@ use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_model::Effect;
 use flotilla_topology::api::PeerCluster;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::peer_too_old;
@@ -75,7 +76,9 @@ impl Route {
         // Published messages and home statements do not decode as effects.
         let effects = bodies.filter_map(|body| Effect::from_wire(&mut Decoder::shared(body)).ok());
         let needed = effects.map(|effect| effect.level()).max();
-        let Some(needed) = needed.filter(|it| *it >= FormatLevel::FOUR && Some(*it) > level) else {
+        let Some(needed) =
+            needed.filter(|it| it.has(Feature::MergeRulesOf040) && Some(*it) > level)
+        else {
             return Ok(());
         };
         let (namespace, peer) = (&self.namespace, &self.peer_name);

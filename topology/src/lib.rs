@@ -24,6 +24,9 @@ pub mod regions;
 
 pub mod policy;
 
+#[doc(hidden)]
+pub mod features;
+
 pub mod database;
 
 pub mod duration;

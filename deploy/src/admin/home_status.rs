@@ -7,8 +7,8 @@ use flotilla_failover::status::FailoverStatus;
 use flotilla_procedures::clusters::{ANSWER_MAX, Pds};
 use flotilla_topology::api::{ClusterMap, ClusterStatus};
 use flotilla_topology::database::{database_number, join_names};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One line for each namespace with a home.
@@ -29,7 +29,7 @@ pub async fn status_of(report: &ClusterReport) -> Option<FailoverStatus> {
 
 /// Whether a cluster's PD is worth asking about automatic failover.
 pub fn may_have_policies(map: &ClusterMap) -> bool {
-    !map.homes.is_empty() && map.level >= FormatLevel::THREE
+    !map.homes.is_empty() && map.level.has(Feature::AutomaticFailover)
 }
 
 /// The state of automatic failover in a cluster, if its PD answers.

@@ -9,8 +9,8 @@ use clap::Args;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{ClusterMap, GroupInfo, LogAction, LogOutcome, LogRequest, NodeInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use futures::future::join_all;
 use serde::Serialize;
 use std::process::ExitCode;
@@ -53,7 +53,7 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
     let (tls, dry_run) = (pds.tls()?, args.operator.dry_run);
     let outcomes = serve::block_on(async {
         let map = pds.status().await?.cluster.map;
-        if map.level < FormatLevel::TWO {
+        if !map.allows(Feature::Operations) {
             anyhow::bail!("this needs format level 2: finish the upgrade of the cluster first");
         }
         let groups = select(args, &map)?;

@@ -6,7 +6,7 @@ use flotilla_net::pd_client::read_map;
 use flotilla_node::config::Config;
 use flotilla_procedures::clusters::{ANSWER_MAX, Clusters, Pds};
 use flotilla_topology::api::{ClusterStatus, Status};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::regions::{Change, Question, Regions};
 use std::path::PathBuf;
 
@@ -60,7 +60,8 @@ impl<'a> Outlook<'a> {
                 format!("the safe way is to continue from another copy first. {}", it.text)
             }),
         );
-        if map.level < FormatLevel::FIVE && namespaces.iter().any(|it| map.home_named(it).is_some())
+        if !map.level.has(Feature::IncompleteCopies)
+            && namespaces.iter().any(|it| map.home_named(it).is_some())
         {
             lines.push(format!(
                 "at format level {}, a returning cluster may be rewound to this copy although its \

@@ -2,6 +2,7 @@
 
 mod checkout;
 mod configuration;
+mod features;
 mod http_api;
 mod layers;
 mod manual;

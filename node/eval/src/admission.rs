@@ -4,7 +4,8 @@
 
 use flotilla_protocol::command::{Command, Family, Flags, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::{DiskRoom, FormatLevel, Policy};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::{DiskRoom, Policy};
 
 /// How every refusal for lack of disk space begins.
 pub const DISK_FULL: &str = "ERR the disk is nearly full: writes are refused until space is freed";
@@ -28,21 +29,17 @@ pub fn admit_explained(
         return Err(Reply::error("LOADING this namespace is being copied from another cluster"));
     }
     // An older node could not decode the batch that such a command is forwarded in.
-    if spec.flags.has(Flags::LEVEL_4) && policy.level < FormatLevel::FOUR {
-        return Err(Reply::error(format!(
-            "ERR '{}' needs format level 4: upgrade every member of this cluster first (see \
-             flotilla status)",
-            spec.name
-        )));
+    if spec.flags.has(Flags::LEVEL_4) {
+        require(policy, Feature::CommandsOf040, spec.name)?;
     }
-    if spec.flags.has(Flags::LEVEL_2) {
-        require_level_2(policy, spec.name, spec.flags.has(Flags::SHIPS_LEVEL_2))?;
+    if let Some(feature) = feature_of(command) {
+        require(policy, feature, spec.name)?;
         if spec.family == Family::Scripting {
             require_scripts(policy)?;
         }
     }
     if matches!(spec.id, Id::Zrank | Id::ZrevRank) && command.args.len() > 3 {
-        require_level_2(policy, "withscore", false)?;
+        require(policy, Feature::CommandsOf020, "withscore")?;
     }
     if policy.lacks_space() && needs_space(policy, command) {
         return Err(no_space(policy, space_error()));
@@ -113,9 +110,17 @@ pub fn require_scripts(policy: &Policy) -> Result<(), Reply> {
 
 /// Whether the format levels allow a command.
 pub fn has_level_for(policy: &Policy, command: &Command) -> bool {
+    feature_of(command).is_none_or(|feature| policy.allows(feature))
+}
+
+/// The feature of a command that release 0.1.0 lacks.
+#[inline]
+fn feature_of(command: &Command) -> Option<Feature> {
     let flags = command.spec.flags;
-    let level = if flags.has(Flags::SHIPS_LEVEL_2) { policy.shipped_level } else { policy.level };
-    !flags.has(Flags::LEVEL_2) || level >= FormatLevel::TWO
+    flags.has(Flags::LEVEL_2).then(|| match flags.has(Flags::SHIPS_LEVEL_2) {
+        true => Feature::ShippedCommands,
+        false => Feature::CommandsOf020,
+    })
 }
 
 /// Checks the length of a key.
@@ -128,17 +133,10 @@ pub fn admit_key(policy: &Policy, key: &[u8]) -> Result<(), Reply> {
     Err(Reply::error(format!("ERR a key of {bytes} bytes is above limits.key_bytes_max ({max})")))
 }
 
-/// Refuses `what`, a command or an option, until this cluster is at format level 2. If `shipped`,
-/// the clusters that receive the namespace's writes must be at that level too.
-pub fn require_level_2(policy: &Policy, what: &str, shipped: bool) -> Result<(), Reply> {
-    let behind = if policy.level < FormatLevel::TWO {
-        "every member of this cluster"
-    } else if shipped && policy.shipped_level < FormatLevel::TWO {
-        "every linked cluster"
-    } else {
-        return Ok(());
-    };
-    Err(Reply::error(format!(
-        "ERR '{what}' needs format level 2: upgrade {behind} first (see flotilla status)"
-    )))
+/// Refuses `what`, a command or an option, until the format levels allow its feature.
+#[inline]
+pub fn require(policy: &Policy, feature: Feature, what: &str) -> Result<(), Reply> {
+    policy
+        .require(feature)
+        .map_err(|missing| Reply::error(format!("ERR '{what}' needs {missing:#}")))
 }

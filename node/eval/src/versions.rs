@@ -12,7 +12,8 @@ use flotilla_definitions::{Contents, Ledger, fingerprint};
 use flotilla_model::Parts;
 use flotilla_model::index::{Catalog, Definition};
 use flotilla_model::view::{Rows, View};
-use flotilla_topology::policy::{FormatLevel, Policy};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::Policy;
 use std::io;
 
 /// Kind 0x71 (definitions), subkind 5.
@@ -25,7 +26,7 @@ fn row(kind: Kind) -> &'static [u8] {
 
 /// Whether this group has ledgers.
 pub fn are_kept(policy: &Policy, at: &EvalContext) -> bool {
-    policy.level >= FormatLevel::THREE && at.synced.is_on() && at.slots.first.0 == 0
+    policy.level.has(Feature::Definitions) && at.synced.is_on() && at.slots.first.0 == 0
 }
 
 /// The stored ledger, or an empty one.

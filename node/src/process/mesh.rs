@@ -8,8 +8,8 @@ use flotilla_group::replica::Group;
 use flotilla_group::sync::live_set::LiveSet;
 use flotilla_net::pd_client::PdClient;
 use flotilla_topology::api::{ClusterMap, PdRequest, PeerCluster, Response, Spared, Standing};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -110,7 +110,8 @@ fn live_set(map: &ClusterMap, namespace: NamespaceId, scope: &FenceScope) -> Opt
     let mut set = LiveSet { version: map.mesh_version, ..LiveSet::default() };
     let home = map.home_of(namespace).map(|known| known.home);
     for peer in &map.peers {
-        let may_be_spared = map.level >= FormatLevel::FOUR && Spared::may_include(peer.id, home);
+        let may_be_spared =
+            map.level.has(Feature::SparedNamespaces) && Spared::may_include(peer.id, home);
         let is_live = match peer.counts() {
             false if may_be_spared && scope.mesh_version != map.mesh_version => return None,
             false => may_be_spared && scope.spared.iter().any(|it| it.includes(peer.id, namespace)),

@@ -23,8 +23,8 @@ use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::lock_poll::{LockPoll, Waiter};
 use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tokio::time::{sleep_until, timeout_at};
@@ -303,7 +303,7 @@ impl Claimant {
     /// Returns the client's reply. A leader of 0.5.0 keeps it for a resend if the client has timed
     /// out, and otherwise until it hears that the client has it.
     fn deliver(self, reply: Reply) -> Reply {
-        if self.router.routes.level() >= FormatLevel::SIX {
+        if self.router.routes.level().has(Feature::WaitingClaims) {
             return reply;
         }
         if self.request.claim.client.has_timed_out() {

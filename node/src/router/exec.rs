@@ -26,8 +26,8 @@ use flotilla_group::replica::{Group, ReadError};
 use flotilla_protocol::command::{Command, Family, Flags};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::time::Instant;
@@ -173,8 +173,8 @@ impl Router {
 
     fn may_claim(&self, command: &Command) -> bool {
         match self.routes.level() {
-            level if command.spec.family == Family::Scripting => level >= FormatLevel::SIX,
-            level => is_claimable(command) && level >= FormatLevel::FIVE,
+            level if command.spec.family == Family::Scripting => level.has(Feature::WaitingClaims),
+            level => is_claimable(command) && level.has(Feature::Claims),
         }
     }
 

@@ -10,8 +10,8 @@ use flotilla_group::leader::blocking::{WAIT_MAX, WaitResult};
 use flotilla_group::messages::lock_poll::{LockPoll, Waiter};
 use flotilla_net::transport::kinds;
 use flotilla_protocol::command::Command;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use std::time::Instant;
 use tokio::time::{sleep, timeout_at};
 
@@ -19,7 +19,7 @@ impl Router {
     /// Sends one poll. `Full` comes only after the time that a poll may take, so that the requests
     /// beyond a limit cost little.
     pub(super) async fn poll_lock(&self, poll: &LockPoll, hint: Option<&str>) -> WaitResult {
-        let map = self.routes.map().filter(|map| map.level >= FormatLevel::SIX);
+        let map = self.routes.map().filter(|map| map.allows(Feature::WaitingClaims));
         let result = match map.map(|map| self.routes.leader(&map, poll.group, hint)) {
             None => return WaitResult::Full,
             Some(Target::Unknown) => WaitResult::NotLeader { leader: None },
@@ -58,6 +58,7 @@ mod tests {
     use crate::router::tests::leaderless;
     use crate::router::wait::POLLS_FORWARDED_MAX;
     use flotilla_topology::api::ClusterMap;
+    use flotilla_topology::policy::FormatLevel;
     use std::sync::Arc;
     use std::sync::atomic::Ordering;
 

@@ -87,6 +87,7 @@ use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::policy::DiskLevel;
 use flotilla_topology::routing::Routing;
@@ -476,7 +477,11 @@ impl Backend for Router {
     fn space(&self, namespace: NamespaceId) -> Result<Arc<Space>, Reply> {
         let gone = || Reply::error("TRYAGAIN the namespace is gone");
         let map = self.routes.map().ok_or_else(gone)?;
-        flotilla_eval::admission::require_level_2(&map.policy(namespace), "pub/sub", false)?;
+        flotilla_eval::admission::require(
+            &map.policy(namespace),
+            Feature::CommandsOf020,
+            "pub/sub",
+        )?;
         let info = map.namespace(namespace).ok_or_else(gone)?;
         Ok(self.routes.hub.space(space_of(info)))
     }

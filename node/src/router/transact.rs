@@ -23,8 +23,8 @@ use flotilla_net::transport::{Class, PAYLOAD_BYTES_MAX, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, SplitRole};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, Role};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::sync::Arc;
 use std::time::Instant;
@@ -218,7 +218,7 @@ impl Router {
                 Outcome::Unknown => return (self.routes.unknown_in(session.namespace), None),
                 Outcome::NotApplied { leader: None } if is_pop => return (try_again(), None),
                 _ if outcome.is_postponed()
-                    && self.routes.level() >= FormatLevel::SIX
+                    && self.routes.level().has(Feature::WaitingClaims)
                     && let Ask::Transact(transaction) = ask =>
                 {
                     if replying.recording().is_some() {
@@ -283,7 +283,7 @@ impl Router {
             Replying::Recorded(recording) => {
                 (kinds::ASK_RECORDED, RecordedAsk { recording, request }.encode())
             }
-            Replying::Provisional if self.routes.level() >= FormatLevel::FOUR => {
+            Replying::Provisional if self.routes.level().has(Feature::StrictHomes) => {
                 (kinds::ASK_PROVISIONALLY, request.encode())
             }
             _ => (kinds::ASK, request.encode()),

@@ -22,7 +22,8 @@ use flotilla_client::blocking::Connection;
 use flotilla_client::resp::{self, Pipeline};
 use flotilla_eval::{RdbParts, UploadCommit, UploadFailure};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::slot::Slot;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -197,7 +198,7 @@ impl Applier<'_> {
     ) -> anyhow::Result<()> {
         let keys = keys.into_iter().zip((0..self.connections.len()).cycle());
         let tasks = keys.map(|((number, mut saved), connection)| {
-            saved.may_stage = self.nodes.map.level >= FormatLevel::FIVE;
+            saved.may_stage = self.nodes.map.allows(Feature::Uploads);
             saved.deletes_expired = self.options.delete_expired;
             let slot = self.settings.routing.slot(&saved.key);
             Task { connection, ..Task::new(number, saved, slot, self.journal) }

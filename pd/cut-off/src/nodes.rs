@@ -18,6 +18,7 @@ use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, Home, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, LogId, Role};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -107,7 +108,7 @@ impl<'a> Nodes<'a> {
         group: &'a GroupInfo,
         peer: Option<ClusterId>,
     ) -> anyhow::Result<Option<History>> {
-        if self.map.level < FormatLevel::THREE {
+        if !self.map.level.has(Feature::Rewinds) {
             return Ok(None);
         }
         let request = HistoryRequest { group: group.id, peer }.encode();
@@ -211,7 +212,7 @@ impl GroupSnapshot<'_> {
 
     /// Which writes the snapshot has, if the node can say that.
     pub(super) async fn basis(&self) -> anyhow::Result<Option<Basis>> {
-        if self.level < FormatLevel::FIVE {
+        if !self.level.has(Feature::ChangedKeys) {
             return Ok(None);
         }
         let request = ChangesRequest::Basis { group: self.meta.group, cut: Some(self.id) };
@@ -228,7 +229,7 @@ impl GroupSnapshot<'_> {
 
     /// A page of the keys that were written, with their timestamps, if the log can name them.
     pub(super) async fn writes(&self, query: Query) -> anyhow::Result<Option<(Page, Vec<Stamp>)>> {
-        if self.level < FormatLevel::SIX {
+        if !self.level.has(Feature::CollectedDeletes) {
             return Ok(None);
         }
         match self.ask_changes(ChangesRequest::Writes { query, cut: self.id }).await? {

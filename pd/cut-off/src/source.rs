@@ -20,7 +20,7 @@ use flotilla_group::sync::full::changes::Query;
 use flotilla_model::Effect;
 use flotilla_model::full_state::RowRange;
 use flotilla_topology::api::{GroupInfo, Home, LosslessTakeover};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeSet;
@@ -122,7 +122,7 @@ impl<'a> Source<'a> {
         // has had its removals saved already.
         let is_compared = !rows.meta.heard.is_empty() && !diverged.is_half_rewound;
         if is_compared && each().any(|it| it.reversed().may_have_collected()) {
-            if rows.level.min(diverged.survivor.map.level) < FormatLevel::SIX {
+            if !rows.level.min(diverged.survivor.map.level).has(Feature::CollectedDeletes) {
                 doubt = Some(Doubt::OldLevel);
             } else if each().any(|it| it.other.basis.is_none()) {
                 doubt = Some(Doubt::LostRows);

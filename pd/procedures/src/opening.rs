@@ -8,8 +8,8 @@ use flotilla_client::exit;
 use flotilla_client::poll::{Polled, poll_until};
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_topology::api::{Home, HomeState, PdRequest, Status};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::Action;
 use futures::future::join_all;
 use std::time::Instant;
@@ -90,7 +90,7 @@ async fn wait_for_leases(
     deadline: Instant,
     report: &Report,
 ) -> anyhow::Result<()> {
-    if homes.is_empty() || target.map.level < FormatLevel::THREE {
+    if homes.is_empty() || !target.map.level.has(Feature::AutomaticFailover) {
         return Ok(());
     }
     let names: Vec<String> = homes.iter().map(|(name, _)| name.clone()).collect();

@@ -9,6 +9,7 @@ use flotilla_failover::messages::Change;
 use flotilla_failover::policy::MAX_LOSS_DEFAULT_MS;
 use flotilla_failover::status::{FailoverStatus, NamespaceStatus};
 use flotilla_topology::api::FailoverPolicy;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeSet;
@@ -44,7 +45,7 @@ pub async fn prepare(
     let (snapshot, voter) = (clusters.around(target).await?, Voter::of(clusters, target)?);
     let (status, mut changes) = (voter.status().await?, Vec::new());
     let (namespaces, level) = (snapshot.expand(name), snapshot.statuses[&target].map.level);
-    if wanted.strict == Some(true) && level < FormatLevel::FOUR {
+    if wanted.strict == Some(true) && !level.has(Feature::StrictHomes) {
         bail!("refused: --strict needs format level 4: upgrade `{}`", clusters.name(target));
     }
     if wanted.alone_after.is_some() {
@@ -91,7 +92,7 @@ pub async fn prepare(
 }
 
 fn check_alone_after(clusters: &Clusters, at: ClusterId, level: FormatLevel) -> anyhow::Result<()> {
-    if level < FormatLevel::FIVE {
+    if !level.has(Feature::AloneAfter) {
         bail!("refused: --alone-after needs format level 5: upgrade `{}`", clusters.name(at));
     }
     Ok(())

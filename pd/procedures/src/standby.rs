@@ -4,6 +4,7 @@ use crate::clusters::{Snapshot, name_at};
 use crate::rejoin::rewind;
 use crate::room::lack_of_room;
 use flotilla_topology::api::{HomeState, NamespaceSpec, PdRequest, Status};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use std::collections::BTreeMap;
@@ -118,9 +119,7 @@ pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<S
             let spec = NamespaceSpec { replicas, ..info.spec.clone() };
             let (mut options, home) = (info.options, home.name.clone());
             options.from_peers = false;
-            options
-                .size_limit
-                .take_if(|_| own.level < flotilla_topology::policy::FormatLevel::FIVE);
+            options.size_limit.take_if(|_| !own.level.has(Feature::SizeLimits));
             requests.insert(name.clone(), PdRequest::CreateHomeNamespace { spec, options, home });
         }
     }

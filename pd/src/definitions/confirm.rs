@@ -13,7 +13,7 @@ use crate::driver::View;
 use flotilla_definitions::messages::{GroupLedgers, Listed, PdQuery, Subject, decode};
 use flotilla_definitions::receipt::Receipt;
 use flotilla_topology::api::{PeerCluster, Standing};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ const BUSY: &str = "too many changes of definitions wait at once";
 impl Definitions {
     /// See [`PdQuery::Awaited`].
     pub(super) async fn awaited(&self, view: &View) -> Result<Vec<String>, String> {
-        let has_older_peer = view.map.lowest_peer_level().is_some_and(|it| it < FormatLevel::FOUR);
+        let has_older_peer =
+            view.map.lowest_peer_level().is_some_and(|it| !it.has(Feature::AwaitedDefinitions));
         if !self.follows || has_older_peer {
             return Ok(Vec::new());
         }

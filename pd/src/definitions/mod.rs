@@ -47,8 +47,8 @@ use flotilla_definitions::report::{Cause, Comparison, merged_users_line};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::Client;
 use flotilla_topology::api::PeerCluster;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Identity, Role};
-use flotilla_topology::policy::FormatLevel;
 use futures::future::join_all;
 use local::Local;
 use parking_lot::Mutex;
@@ -136,7 +136,7 @@ impl Definitions {
 
     fn view(&self) -> Result<Arc<View>, String> {
         let view = self.driver.view().ok_or("this PD is not the leader")?;
-        if view.map.level < FormatLevel::THREE {
+        if !view.map.level.has(Feature::Definitions) {
             return Err(format!("`{}` is below format level 3", view.map.name));
         }
         Ok(view)

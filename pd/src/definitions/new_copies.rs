@@ -11,8 +11,8 @@ use flotilla_base::clock;
 use flotilla_definitions::messages::Scope;
 use flotilla_definitions::report::Cause;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, PdRequest, PeerCluster, Status};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::Regions;
 use futures::future::join_all;
 use std::collections::BTreeMap;
@@ -73,7 +73,8 @@ impl Definitions {
     ) -> Result<(), String> {
         let name = info.spec.name.as_str();
         // An earlier release lists no definitions.
-        let lists = map.peer_levels.get(&source).is_none_or(|level| *level >= FormatLevel::THREE);
+        let lists =
+            map.peer_levels.get(&source).is_none_or(|level| level.has(Feature::Definitions));
         let source = map.peer(source).filter(|_| lists);
         if let Some(source) = source {
             let events = self.catch_up(source, name).await?;

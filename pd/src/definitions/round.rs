@@ -12,8 +12,8 @@ use flotilla_definitions::report::{Cause, Comparison, Difference};
 use flotilla_definitions::{Change, Ledger, fingerprint};
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::PeerCluster;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::Role;
-use flotilla_topology::policy::FormatLevel;
 use futures::future::select_ok;
 use futures::{FutureExt, StreamExt, stream};
 use std::collections::BTreeMap;
@@ -238,7 +238,8 @@ impl Definitions {
         peer: &PeerCluster,
         exchange: &mut Exchange,
     ) -> Result<(), String> {
-        if view.map.peer_levels.get(&peer.id).is_some_and(|level| *level < FormatLevel::THREE) {
+        if view.map.peer_levels.get(&peer.id).is_some_and(|level| !level.has(Feature::Definitions))
+        {
             return Err(format!("`{}` is below format level 3", peer.name));
         }
         exchange.pds = self.pds_of(peer);
@@ -247,7 +248,7 @@ impl Definitions {
         if !answer.is_empty() {
             (exchange.listed, exchange.known) = (decode(&answer)?, Some(fingerprint(&answer)));
         }
-        if view.map.level < FormatLevel::FOUR {
+        if !view.map.level.has(Feature::MergedUsers) {
             // This cluster may not store histories yet, and must get them again once it may.
             for ledger in exchange.listed.iter_mut().filter_map(|it| it.ledger.as_mut()) {
                 if !std::mem::take(&mut ledger.histories).is_empty() {

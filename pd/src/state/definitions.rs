@@ -5,8 +5,8 @@ use super::{Done, Refusal, State};
 use flotilla_definitions::users::{self, FollowError, user_contents};
 use flotilla_definitions::{Ledger, Update};
 use flotilla_topology::api::{UserRules, UserTable};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl State {
     /// Records how the users have changed since `before`, by a client or by a reset.
     pub(super) fn record_users(&mut self, before: &UserTable, is_reset: bool) {
         let is_linked = self.durable.present_peers().next().is_some();
-        if self.durable.level() < FormatLevel::THREE || !is_linked {
+        if !self.durable.level().has(Feature::Definitions) || !is_linked {
             return;
         }
         let (after, cluster) = (self.durable.users.table.clone(), self.settings.cluster);
@@ -77,7 +77,7 @@ impl State {
         let record = self.definitions_mut();
         if is_reset {
             record.users.record_reset(&user_contents(before));
-        } else if level >= FormatLevel::FOUR && !record.since.is_empty() {
+        } else if level.has(Feature::MergedUsers) && !record.since.is_empty() {
             users::record(&mut record.users, (before, &*after), cluster, now_ms);
         } else {
             record.users.record(&user_contents(before), &user_contents(&after), now_ms);
@@ -87,7 +87,7 @@ impl State {
     pub(super) fn take_definitions(&mut self, input: DefinitionsInput) -> Result<Done, Refusal> {
         if let Some(reason) = self.behind() {
             return Ok(Done::Behind(reason));
-        } else if self.listens() || self.durable.level() < FormatLevel::THREE {
+        } else if self.listens() || !self.durable.level().has(Feature::Definitions) {
             return Ok(Done::NotYet);
         }
         match input {

@@ -15,6 +15,7 @@ use flotilla_failover::timing::ALONE_AFTER_MS;
 use flotilla_failover::voter::{Names, Takeover, Voter};
 use flotilla_topology::api::{Facts, FailoverPolicy, HOME_PROBLEM_PREFIX, Home};
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
@@ -141,7 +142,7 @@ impl State {
 
     /// An old copy of the store may lack promises.
     fn may_vote(&self) -> bool {
-        self.map.level >= FormatLevel::THREE && self.behind().is_none()
+        self.map.level.has(Feature::AutomaticFailover) && self.behind().is_none()
     }
 
     pub(super) fn ask_voter(&mut self, from: ClusterId, request: Request) -> Result<Done, Refusal> {
@@ -252,24 +253,27 @@ impl State {
         let was = known.map(|policy| policy.guard.clone()).unwrap_or_default();
         let (strict, alone_after_ms) = change.strictness((was.strict, was.alone_after_ms));
         // A voter of an earlier release would pass the policy on without its strictness or set.
-        let (flag, level, was_set) = match strict {
-            true => ("--strict", FormatLevel::FOUR, was.may_refuse()),
-            false => ("--alone-after", FormatLevel::FIVE, was.alone_after_ms.is_some()),
+        let (flag, feature, was_set) = match strict {
+            true => ("--strict", Feature::StrictHomes, was.may_refuse()),
+            false => ("--alone-after", Feature::AloneAfter, was.alone_after_ms.is_some()),
         };
-        let is_below = |id: &ClusterId, level: FormatLevel| self.level_of_voter(*id) < Some(level);
+        let lacks = |id: &ClusterId, feature: Feature| {
+            self.level_of_voter(*id).is_none_or(|it| !it.has(feature))
+        };
         let is_new = |id: &ClusterId| !(was_set && was.voters.contains(id));
-        let too_old = voters.iter().find(|id| is_new(id) && is_below(id, level));
+        let too_old = voters.iter().find(|id| is_new(id) && lacks(id, feature));
         if let Some(id) = too_old.filter(|_| strict || alone_after_ms.is_some()) {
             refuse!(
-                "{flag} needs format level {level} at every voter: upgrade `{}`, or start it if it \
-                 is down",
+                "{flag} needs format level {} at every voter: upgrade `{}`, or start it if it is \
+                 down",
+                feature.level(),
                 self.voter_names().names[id]
             );
         }
         if change.set.as_ref().is_some_and(|name| name.len() > SET_BYTES_MAX) {
             refuse!("a range of databases may have {SET_BYTES_MAX} characters");
         }
-        let has_old_voter = voters.iter().any(|id| is_below(id, FormatLevel::FOUR));
+        let has_old_voter = voters.iter().any(|id| lacks(id, Feature::DatabaseSets));
         let set = change.set.clone().filter(|_| !has_old_voter);
         let set = set.or_else(|| known?.set.clone());
         let waits = change.waits;
@@ -282,7 +286,8 @@ impl State {
     pub fn split_awaits_witnesses(&self, namespace: &str) -> Vec<String> {
         let guard = self.durable.votes.get(namespace).map(|record| &record.policy.guard);
         let voters = guard.into_iter().filter(|it| it.automatic).flat_map(|it| &it.voters);
-        let too_old = voters.filter(|id| self.level_of_voter(**id) < Some(FormatLevel::FIVE));
+        let too_old = voters
+            .filter(|id| self.level_of_voter(**id) < Some(Feature::LosslessTakeovers.level()));
         let line = |name: &String| {
             format!(
                 "witness `{name}` is not known to be at format level 5: upgrade it, or start it if \
@@ -311,7 +316,12 @@ impl State {
                     "the topology file of `{own}` does not list the PDs of `{name}`, which vote"
                 );
             }
-            if self.map.peer_levels.get(&peer.id).is_none_or(|level| *level < FormatLevel::THREE) {
+            if self
+                .map
+                .peer_levels
+                .get(&peer.id)
+                .is_none_or(|level| !level.has(Feature::AutomaticFailover))
+            {
                 refuse!("`{name}` is not known to be at format level 3: upgrade all its members");
             }
         }
@@ -374,7 +384,9 @@ impl State {
         if self.durable.votes != *voter.records() {
             self.durable_mut().votes = voter.records().clone();
         }
-        if self.map.level >= FormatLevel::FOUR && now_ms >= self.live.positions_ms + PD_STORE_MS {
+        if self.map.level.has(Feature::OlderCopies)
+            && now_ms >= self.live.positions_ms + PD_STORE_MS
+        {
             self.live.positions_ms = now_ms;
             self.durable_mut().positions = voter.positions();
         }

@@ -13,9 +13,9 @@ use flotilla_topology::api::{
     ForcedRecovery, GroupRecovery, Operation, OperationKind, OperationState, RecoveryPlan,
     RecoveryRequest, ReplicaInfo, ReplicaLog, ReplicaStatus,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::placement::Host;
-use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl GroupRecord {
 
 impl State {
     pub(super) fn force_recover(&mut self, request: &RecoveryRequest) -> Result<Done, Refusal> {
-        if self.durable.level() < FormatLevel::TWO {
+        if !self.durable.level().has(Feature::Recovery) {
             refuse!(
                 "a forced recovery needs format level 2, but the cluster is at level {}: bring a \
                  lost node back, or restore a backup into a new cluster",

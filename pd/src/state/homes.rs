@@ -12,8 +12,9 @@ use flotilla_topology::api::{
     NamespaceHome, NamespaceInfo, NamespaceSpec, Standing,
 };
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, NamespaceId};
-use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::policy::NamespaceOptions;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A home that has been opening or closing for this long is a problem.
@@ -68,7 +69,7 @@ impl State {
             );
         }
         let level = self.map.lowest_peer_level().unwrap_or(self.map.level).min(self.map.level);
-        if level < FormatLevel::TWO {
+        if !level.has(Feature::Homes) {
             refuse!(
                 "a home needs format level 2: upgrade every member of this cluster and of the \
                  linked ones first (see `flotilla status`)"

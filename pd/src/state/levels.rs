@@ -15,6 +15,7 @@ use super::links::PeerRecord;
 use super::{Done, Refusal, State, refuse};
 use crate::state::problems::Problems;
 use flotilla_topology::api::{LinkStatus, PdRequest, PeerCluster, Standing};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Role};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
@@ -181,7 +182,7 @@ impl State {
         }
         for (id, name) in &self.settings.voters.witnesses {
             if let Some(theirs) = self.voter.level_of(*id).filter(|theirs| *theirs < level) {
-                let limits = match theirs < FormatLevel::FIVE {
+                let limits = match !theirs.has(Feature::LosslessTakeovers) {
                     true => {
                         "; until then automatic homes refuse splits and the options of later levels"
                     }

@@ -2,15 +2,15 @@
 
 use super::State;
 use flotilla_topology::api::{Facts, LosslessTakeover, Standing};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 
 impl State {
     /// Call it once the old home is fenced.
     pub(super) fn record_lossless(&mut self, takeover: LosslessTakeover) {
         // An older PD would neither drop the record in time nor report a forced policy.
         let theirs = self.durable.peers.get(&takeover.from).and_then(|peer| peer.level);
-        if theirs.min(Some(self.map.level)) >= Some(FormatLevel::FIVE) {
+        if theirs.is_some_and(|it| it.min(self.map.level).has(Feature::LosslessTakeovers)) {
             let known = &mut self.record_mut(takeover.from).lossless;
             known.retain(|it| it.namespace != takeover.namespace);
             known.push(takeover);

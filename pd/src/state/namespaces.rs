@@ -8,9 +8,10 @@ use super::members::check_name;
 use super::{Bootstrap, Done, Refusal, State, refuse};
 use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, ReplicaInfo};
 use flotilla_topology::database::{DEFAULT_NAMESPACE, join_names};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId, ReplicaId};
 use flotilla_topology::placement::{GroupLeader, Host, place, ready, spread_leaders};
-use flotilla_topology::policy::{Expiration, FormatLevel, NamespaceOptions, PublishScope};
+use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
 
@@ -122,11 +123,10 @@ impl State {
         options: NamespaceOptions,
     ) -> Result<(), Refusal> {
         let NamespaceSpec { name, partitions, .. } = spec;
-        if !options.is_default() && self.map.level < FormatLevel::TWO {
-            refuse!(
-                "the options of namespace `{name}` need format level 2: upgrade every member of \
-                 this cluster first (see `flotilla status`)"
-            );
+        if !options.is_default()
+            && let Err(missing) = self.map.require(Feature::NamespaceOptions)
+        {
+            refuse!("the options of namespace `{name}` need {missing}");
         }
         if options.colocated && *partitions != 1 {
             refuse!(
@@ -168,7 +168,7 @@ impl State {
         if colocates {
             self.check_not_splitting(&info)?;
         }
-        if colocates && self.map.policy(info.id).shipped_level < FormatLevel::TWO {
+        if colocates && !self.map.policy(info.id).allows(Feature::Colocation) {
             refuse!(
                 "colocating the synced namespace `{name}` would stop its links: upgrade every \
                  linked cluster to format level 2 first"

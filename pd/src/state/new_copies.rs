@@ -7,8 +7,8 @@ use super::{Done, Refusal, State, refuse};
 use crate::state::problems::Problems;
 use flotilla_topology::api::NamespaceSpec;
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::policy::FormatLevel;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -27,11 +27,8 @@ impl State {
     /// Refuses a new namespace that no peer could ever fill.
     pub(super) fn check_from_peers(&self, spec: &NamespaceSpec) -> Result<(), Refusal> {
         let name = &spec.name;
-        if self.durable.level() < FormatLevel::FIVE {
-            refuse!(
-                "--from-peers needs format level 5: upgrade every member of this cluster first \
-                 (see `flotilla status`)"
-            );
+        if let Err(missing) = self.durable.level().require(Feature::NewCopies) {
+            refuse!("--from-peers needs {missing}");
         }
         if !spec.synced {
             refuse!("namespace `{name}` must be synced for its peers to fill it");

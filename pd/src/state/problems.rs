@@ -5,9 +5,9 @@
 use super::State;
 use super::durable::GroupRecord;
 use flotilla_topology::api::{LinkState, OperationKind, Problem, Standing, Topic};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Role};
 use flotilla_topology::placement::{GroupVoters, Violation, violations};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Action;
 use flotilla_topology::slot::Slot;
@@ -435,7 +435,7 @@ impl State {
             let name = self.durable.peers.get(&peer).map(|record| record.peer.name.as_str());
             let is_fenced = RefusalKind::of(&detail) == Some(RefusalKind::Fenced);
             let can_load = RefusalKind::of(&detail) == Some(RefusalKind::NoNamespace)
-                && self.map.peer_levels.get(&peer).is_some_and(|it| *it >= FormatLevel::FIVE);
+                && self.map.peer_levels.get(&peer).is_some_and(|it| it.has(Feature::NewCopies));
             let advice = if can_load { ", with --from-peers if it has data" } else { "" };
             self.push_of_peer(
                 lines,

@@ -11,8 +11,8 @@ use super::durable::{GroupRecord, NamespaceRecord};
 use super::{Done, Refusal, State, refuse};
 use crate::state::problems::Problems;
 use flotilla_topology::api::{MaxSize, NamespaceInfo, NamespaceSize, SchedulePlan, SizeLimit};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::units::format_size;
 
 /// The most namespaces whose state changes in one step, so that it fits one transaction. The others
@@ -29,11 +29,8 @@ struct Measured {
 impl State {
     /// The limit that a request asks for, without any state that its sender has left in it.
     pub(super) fn checked_size_limit(&self, name: &str, bytes: u64) -> Result<SizeLimit, Refusal> {
-        if self.durable.level() < FormatLevel::FIVE {
-            refuse!(
-                "the size limit of namespace `{name}` needs format level 5: upgrade every member \
-                 of this cluster first (see `flotilla status`)"
-            );
+        if let Err(missing) = self.durable.level().require(Feature::SizeLimits) {
+            refuse!("the size limit of namespace `{name}` needs {missing}");
         }
         SizeLimit::new(bytes).map_err(Refusal)
     }

@@ -9,8 +9,8 @@
 use super::State;
 use flotilla_topology::api::Spared;
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Incarnation, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
@@ -28,7 +28,7 @@ impl State {
     /// Spares all that may be spared by the fence of a peer, which a takeover has just made.
     pub(super) fn spare(&mut self, peer: ClusterId) {
         let (namespaces, incarnation) = (self.writable_by(peer), self.durable.meta.incarnation);
-        if self.durable.level() >= FormatLevel::FOUR && !namespaces.is_empty() {
+        if self.durable.level().has(Feature::SparedNamespaces) && !namespaces.is_empty() {
             let since_ms = self.live.wall_ms;
             self.record_mut(peer).spared = Some(SparedRecord { namespaces, incarnation, since_ms });
         }

@@ -26,8 +26,9 @@ use flotilla_topology::api::{
     FormerGroups, NamespaceInfo, OperationKind, OperationState, SchedulePlan, SplitProgress,
     SplitRequest,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
-use flotilla_topology::policy::{FormatLevel, Split, SplitPhase};
+use flotilla_topology::policy::{Split, SplitPhase};
 
 pub use conditions::{PeerCopies, PeerCopy};
 pub(super) use recent::RecentSwap;
@@ -125,11 +126,8 @@ impl State {
         if let Some(reason) = self.behind() {
             return Ok(Done::Behind(reason));
         }
-        if self.durable.level() < FormatLevel::FIVE {
-            refuse!(
-                "a split needs format level 5: upgrade every member of this cluster first (see \
-                 `flotilla status`)"
-            );
+        if let Err(missing) = self.durable.level().require(Feature::Splits) {
+            refuse!("a split needs {missing}");
         }
         if self.listens() {
             return Ok(Done::NotYet);

@@ -11,7 +11,7 @@
 use super::durable::Durable;
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{UserChange, UserTable};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl State {
     }
 
     fn store_users(&mut self, table: UserTable) -> Result<Done, Refusal> {
-        if self.map.level < FormatLevel::TWO {
+        if !self.map.allows(Feature::Users) {
             refuse!(
                 "ACL users need format level 2, and this cluster is at level {}: finish upgrading \
                  its members (see `flotilla status`)",

@@ -29,8 +29,8 @@ use flotilla_group::sync::audit::AuditCheckpoint;
 use flotilla_group::sync::home::notice::Notice;
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{LinkState, LinkStatus, Standing};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::Origin;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -183,7 +183,7 @@ impl Passes {
     }
 
     fn has_checkpoints(&self) -> bool {
-        self.audit.leaders.map().is_some_and(|map| map.level >= FormatLevel::FOUR)
+        self.audit.leaders.map().is_some_and(|map| map.allows(Feature::AuditCheckpoints))
     }
 
     /// Tries to store a checkpoint. After a failure, the next syncer uses an earlier one.
@@ -265,7 +265,7 @@ impl Passes {
             return;
         }
         let Audit { route, leaders, .. } = &self.audit;
-        let map = leaders.map().filter(|map| map.level >= FormatLevel::FIVE);
+        let map = leaders.map().filter(|map| map.level.has(Feature::IncompleteCopies));
         let home = map.and_then(|map| Some(map.home_named(&route.namespace)?.home.cluster));
         if home == Some(route.peer) {
             self.has_marked =

@@ -21,8 +21,8 @@ use flotilla_group::sync::full::import_request::{
 };
 use flotilla_model::full_state::{RangeRows, RowRange};
 use flotilla_net::transport::{Class, kinds};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, Origin};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::slot::SlotRange;
 use std::collections::BTreeMap;
@@ -273,7 +273,7 @@ impl Receiving {
 
     async fn bases(&self) -> Result<Vec<Basis>, ReceiveError> {
         let mut bases = Vec::new();
-        if self.leaders.map().is_none_or(|map| map.level < FormatLevel::FIVE) {
+        if self.leaders.map().is_none_or(|map| !map.level.has(Feature::ChangedKeys)) {
             return Ok(bases);
         }
         for &(group, _) in &self.targets {

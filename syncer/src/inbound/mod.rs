@@ -20,8 +20,8 @@ use flotilla_base::clock;
 use flotilla_group::messages::sync::{BatchResult, CursorsRequest, RemoteBatch};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, LogId, NamespaceId, Origin};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use futures::future::{BoxFuture, OptionFuture};
 use std::sync::Arc;
@@ -127,7 +127,7 @@ fn check_shape(map: &ClusterMap, namespace: &str, shape: Shape) -> Result<(), St
     }
     let Some(info) = info.filter(|_| shape.colocated) else { return Ok(()) };
     let remedy = match info.spec.partitions {
-        _ if map.level < FormatLevel::TWO => {
+        _ if !map.level.has(Feature::Colocation) => {
             "the receiver is at format level 1: upgrade all its members".to_owned()
         }
         1 => return Ok(()),
@@ -411,6 +411,7 @@ mod tests {
     use super::*;
     use flotilla_topology::api::{GroupInfo, NamespaceInfo, NamespaceSpec};
     use flotilla_topology::ids::ClusterId;
+    use flotilla_topology::policy::FormatLevel;
     use futures::FutureExt;
 
     fn map(partitions: u32, synced: bool) -> ClusterMap {

@@ -15,8 +15,8 @@ use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, RpcError, RpcRefused, kinds};
 use flotilla_raft::{Member, Network, Peer};
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, Incarnation, ReplicaId, Role};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -160,7 +160,7 @@ impl Leaders {
     /// Tries for a short time to commit a notice. The caller repeats it while its cause lasts.
     /// Returns whether the group has committed it.
     pub async fn notify(&self, group: GroupId, incarnation: Incarnation, notice: Notice) -> bool {
-        if self.map().is_some_and(|map| map.level >= FormatLevel::THREE) {
+        if self.map().is_some_and(|map| map.level.has(Feature::LostState)) {
             let payload = NoticeRequest { group, incarnation, notice }.encode();
             let asked =
                 self.ask_until_answered::<()>(group, kinds::NOTICE, payload, NOTICE_DEADLINE);

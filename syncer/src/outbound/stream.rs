@@ -13,7 +13,7 @@ use crate::wire::{Batch, HOMES_VERSION, Message, PACKED_VERSION};
 use flotilla_base::clock;
 use flotilla_group::sync::home::notice::Dependency;
 use flotilla_group::sync::succession::Succession;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use futures::future::try_join;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,8 +94,11 @@ impl Outbound {
     /// The message for a dependency, unless the peer cannot follow it or its group was dropped.
     fn after(&self, Dependency(mark): Dependency) -> Option<Message> {
         let link = self.up.as_ref().filter(|link| link.version >= HOMES_VERSION)?;
-        let map =
-            self.leaders.as_ref()?.map().filter(|_| *link.level.lock() >= FormatLevel::THREE)?;
+        let map = self
+            .leaders
+            .as_ref()?
+            .map()
+            .filter(|_| link.level.lock().has(Feature::OrderedMoves))?;
         let group = map.group(mark.group)?;
         let info = map.owner_of(group)?;
         Some(Message::After { namespace: info.spec.name.clone(), mark })

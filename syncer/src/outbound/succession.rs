@@ -3,8 +3,8 @@
 use super::{LinkStart, Outbound};
 use crate::wire::SUCCESSION_VERSION;
 use flotilla_group::sync::succession::Succession;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{LogId, Origin};
-use flotilla_topology::policy::FormatLevel;
 
 impl LinkStart {
     /// The succession, if the peer may still lack it. Cursors are kept per incarnation, so it means
@@ -23,6 +23,6 @@ impl Outbound {
             return Some(false);
         }
         let link = self.up.as_ref()?;
-        Some(link.version >= SUCCESSION_VERSION && link.known_level()? >= FormatLevel::FIVE)
+        Some(link.version >= SUCCESSION_VERSION && link.known_level()?.has(Feature::LinkedSplits))
     }
 }

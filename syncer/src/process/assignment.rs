@@ -32,8 +32,8 @@ use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::log::MemoryLog;
 use flotilla_raft::{RaftGroup, RaftGroups, RaftRole, Settings, Start};
 use flotilla_topology::api::{Assignment, LinkStatus, PeerCluster, Standing, Transfer};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Origin};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use futures::future::try_join;
 use parking_lot::Mutex;
@@ -310,7 +310,7 @@ async fn seed(context: &Context, group: GroupId) -> Result<Seed, String> {
 }
 
 async fn succession(context: &Context, group: GroupId) -> Result<Option<Succession>, String> {
-    if context.leaders.map().is_none_or(|map| map.level < FormatLevel::FIVE) {
+    if context.leaders.map().is_none_or(|map| !map.level.has(Feature::LinkedSplits)) {
         return Ok(None);
     }
     let request = SeedRequest { group }.encode();

@@ -14,8 +14,8 @@ use flotilla_group::sync::full::import_request::{
     ImportResult, StateRequest, StateStep, SyncSnapshotMeta,
 };
 use flotilla_model::full_state::{self, RangeRows, Resume, RowRange, Units};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
@@ -118,7 +118,7 @@ impl FullSync {
     /// Compares only the changed keys where that is possible, unless `all_rows` is set. Every fourth
     /// full sync stands for one whose logs are too short.
     pub fn with_scope(mut self, source: &SimGroup, all_rows: bool) -> FullSync {
-        let is_supported = source.leader.policy.shipped_level >= FormatLevel::FIVE;
+        let is_supported = source.leader.policy.allows(Feature::ChangedKeys);
         if is_supported && !all_rows && !self.id.is_multiple_of(4) {
             self.sender = Side::new(&source.context, &self.state, &source.log);
         }

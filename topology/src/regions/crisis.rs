@@ -4,6 +4,7 @@ use super::remedy::Steps;
 use super::{Action, Defect, Question, Regions, Remedy};
 use crate::api::{ClusterStatus, HomeState};
 use crate::database::{expand_name, join_names};
+use crate::features::Feature;
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -425,7 +426,7 @@ impl Regions<'_> {
         let mut info = self.statuses.values().find_map(|status| status.synced(namespace))?.clone();
         let home = self.home(namespace)?.name.clone();
         // A home that is created again has lost its state, and a rejoin refills it.
-        info.options.from_peers = map.level >= crate::policy::FormatLevel::FIVE
+        info.options.from_peers = map.allows(Feature::NewCopies)
             && home != cluster
             && self.fill_sources(id, namespace).is_ok();
         Some(Action::Create(info, cluster, home))

@@ -4,7 +4,7 @@ use super::{Cluster, Route, unexpected};
 use crate::error::{Error, Result};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{Call, MaxSize, PdRequest, PdResponse, Response, SchedulePlan};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::time::Duration;
 
 /// How long PD's leader may take to store the limit.
@@ -22,12 +22,8 @@ impl Cluster {
         // This also finds PD's leader, which the client then lists first.
         self.change(PdRequest::Status).await?;
         // A PD of an earlier release would ignore the limit.
-        if self.map().level < FormatLevel::FIVE {
-            return Err(Error::Refused(
-                "size limits need format level 5: upgrade every member of this cluster first (see \
-                 `flotilla status`)"
-                    .to_owned(),
-            ));
+        if let Err(missing) = self.map().require(Feature::SizeLimits) {
+            return Err(Error::Refused(format!("size limits need {missing}")));
         }
         let (name, colocated, publish) = (name.to_owned(), None, None);
         let mut call =

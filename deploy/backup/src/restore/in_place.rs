@@ -26,8 +26,8 @@ use flotilla_base::text::printable;
 use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{Answer, InPlaceRun, InPlaceStep, Progress, Step};
 use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number, expand_name, join_names};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::{AtRisk, History};
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::SlotRange;
@@ -135,7 +135,7 @@ impl<'a> Target<'a> {
     ) -> Result<Target<'a>> {
         let (map, refused) =
             (cluster.map(), |why: &str| in_target(name, Error::Refused(why.into()), ""));
-        if map.level < FormatLevel::THREE {
+        if !map.allows(Feature::RestoresInPlace) {
             return Err(refused("that needs format level 3: upgrade every member first"));
         }
         let info = map
@@ -334,7 +334,7 @@ impl<'a> Target<'a> {
 /// keys stay, because linked clusters have them too. Returns the names of the namespaces.
 pub async fn abandon(cluster: &Cluster, names: &[String], dry_run: bool) -> Result<Vec<String>> {
     let (map, mut ended) = (cluster.map(), Vec::new());
-    if map.level < FormatLevel::THREE {
+    if !map.allows(Feature::RestoresInPlace) {
         return Ok(ended);
     }
     for namespace in cluster::select(&map, names)? {

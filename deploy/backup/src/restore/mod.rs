@@ -36,8 +36,8 @@ use flotilla_model::keys;
 use flotilla_model::view::Rows;
 use flotilla_topology::api::NamespaceInfo;
 use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::routing::Routing;
 use futures::{StreamExt, TryStreamExt, stream};
 use plan::GroupState;
@@ -285,7 +285,7 @@ pub async fn restore(
     let is_named = |target: &Target| database_number(&target.source.name).is_none_or(|it| it == 0);
     // Before the long part, where the manifest is enough to know it.
     targets.iter().filter(|it| has_rows(it) && is_named(it)).try_for_each(refuse_obstacle)?;
-    let can_count = cluster.map().level >= FormatLevel::THREE;
+    let can_count = cluster.map().allows(Feature::RestoresInPlace);
     let mut warnings = point.warnings.clone();
     if can_count || targets.iter().any(|target| target.action.loads()) {
         let replay = Replay::to(&point, &request.scratch, report).await?;

@@ -7,7 +7,8 @@ use flotilla_topology::api::{
     ClusterMap, MaxSize, NamespaceInfo, NamespaceSpec, PdRequest, Placement, ScheduleRequest,
     SizeLimit,
 };
-use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::units::format_size;
 
 /// The backup's replica count, or the highest that a smaller cluster can hold.
@@ -27,7 +28,7 @@ fn placement<'s>(map: &ClusterMap, source: &'s Namespace) -> Option<&'s Placemen
 
 /// The backup's size limit, if the cluster can have one.
 fn size_limit(map: &ClusterMap, source: &Namespace) -> Option<SizeLimit> {
-    SizeLimit::new(source.max_bytes?).ok().filter(|_| map.level >= FormatLevel::FIVE)
+    SizeLimit::new(source.max_bytes?).ok().filter(|_| map.allows(Feature::SizeLimits))
 }
 
 /// Creates a namespace with the settings of `source`, apart from those that are given.

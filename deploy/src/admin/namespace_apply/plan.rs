@@ -12,9 +12,10 @@ use flotilla_procedures::clusters::Snapshot;
 use flotilla_topology::Site;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, NamespaceSpec};
 use flotilla_topology::database::database_number;
+use flotilla_topology::features::Feature;
 use flotilla_topology::file::namespace::{Failover, Namespace};
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::{FormatLevel, NamespaceOptions, PublishScope, SizeLimit};
+use flotilla_topology::policy::{NamespaceOptions, PublishScope, SizeLimit};
 use flotilla_topology::units::format_size;
 
 /// What the clusters of the file report.
@@ -171,9 +172,9 @@ impl Entry<'_> {
                 options = source.options;
                 options.size_limit = size_limit;
                 // At a lower level the peers fill it too, but it serves meanwhile.
-                options.from_peers = map.level >= FormatLevel::FIVE;
+                options.from_peers = map.allows(Feature::NewCopies);
             }
-            if options.size_limit.is_some() && map.level < FormatLevel::FIVE {
+            if options.size_limit.is_some() && !map.allows(Feature::SizeLimits) {
                 return Err(format!("max_size needs format level 5: upgrade `{}`", map.name));
             }
             steps

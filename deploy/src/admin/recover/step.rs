@@ -5,7 +5,7 @@ use flotilla_procedures::failback::Failback;
 use flotilla_procedures::rejoin::Rejoin;
 use flotilla_procedures::report::Report;
 use flotilla_topology::api::{LinkOp, NamespaceInfo, PdRequest};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::regions::Action;
 use std::fmt;
 use std::path::Path;
@@ -77,7 +77,7 @@ impl Step {
             Step::Create { info, at, home } => {
                 let id = clusters.find(at)?;
                 let (spec, mut options, home) = (info.spec.clone(), info.options, home.clone());
-                if clusters.status(id).await?.map.level < FormatLevel::FIVE {
+                if !clusters.status(id).await?.map.allows(Feature::SizeLimits) {
                     options.size_limit = None;
                 }
                 if !report.dry_run {

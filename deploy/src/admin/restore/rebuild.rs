@@ -27,7 +27,7 @@ use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{Clusters, POLL_INTERVAL, link_fault, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::api::{Home, PdRequest};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::regions::{Action, History};
 use std::time::{Duration, Instant};
 
@@ -289,7 +289,7 @@ impl Rebuild<'_> {
             let writer = self.writer(namespace).map().cluster;
             for cluster in self.holders(namespace) {
                 let map = cluster.map();
-                if map.cluster == writer || map.level >= FormatLevel::FOUR {
+                if map.cluster == writer || map.allows(Feature::RebuildMarks) {
                     self.target(cluster, namespace).await?.begin().await.map_err(exit)?;
                 }
             }

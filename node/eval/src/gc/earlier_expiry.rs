@@ -23,6 +23,7 @@ use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::{Expiry, Floor, Parts};
+use flotilla_topology::features::Feature;
 use flotilla_topology::slot::Slot;
 use std::io;
 
@@ -99,7 +100,7 @@ pub struct EarlierExpirySearch {
 impl EarlierExpirySearch {
     /// Examines up to `budget` keys. The transaction needs its group's policy.
     pub fn step(&mut self, txn: &mut Txn<'_>, budget: usize) -> io::Result<()> {
-        if !txn.merges_at_level_5() {
+        if !txn.merges_with(Feature::MergeRulesOf050) {
             return Ok(());
         }
         let all = keys::of_kind(keys::HEAD);

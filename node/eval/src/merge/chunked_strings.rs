@@ -15,7 +15,7 @@ use crate::txn::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::chunks::{self, Role, Version};
 use flotilla_model::{Effect, Head, Parts};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::{fmt, io};
@@ -73,7 +73,7 @@ pub(super) struct Arrival {
 }
 
 fn stores_chunks(txn: &Txn<'_>) -> bool {
-    txn.policy.level >= FormatLevel::TWO
+    txn.policy.level.has(Feature::ChunkedStrings)
 }
 
 /// Moves a large local value into chunks. Save the key afterwards.
@@ -93,7 +93,7 @@ fn needs_chunks(txn: &Txn<'_>, key: &Key, theirs: &Head, stamp: Stamp) -> bool {
         return key.head.chunked().is_some();
     }
     // Its origin may patch it, unless its key tombstone shows that it is an overwrite.
-    txn.policy.level >= FormatLevel::FOUR && theirs.floor.stamp != stamp
+    txn.policy.level.has(Feature::MergeRulesOf040) && theirs.floor.stamp != stamp
 }
 
 impl Arrival {

@@ -32,7 +32,7 @@ use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::order::{OrderOf, Span};
 use flotilla_model::{BlockCount, Floor, Parts, Type, keys};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 use std::ops::{Add, Range};
@@ -107,7 +107,7 @@ type Block = (Bytes, BlockCount);
 impl Txn<'_> {
     /// The index of a key, as a write counts it.
     pub(super) fn index_to_write<'k>(&self, key: &'k Key, ty: Type) -> Index<'k> {
-        let floor = if self.policy.level >= FormatLevel::FIVE { key.floor } else { Floor::NONE };
+        let floor = if self.policy.allows(Feature::FastTrims) { key.floor } else { Floor::NONE };
         Index { order: order_of(key, ty), floor }
     }
 

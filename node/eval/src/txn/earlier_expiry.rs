@@ -12,6 +12,7 @@ use super::gc_progress::ElementScan;
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::{Element, Expiry, Floor, Head, Parts, Type, expiry_stamp, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
@@ -38,7 +39,7 @@ pub(super) struct BeforeJoin {
 impl Txn<'_> {
     /// Adds the note if an earlier expiry can hide rows. A note that exists keeps its progress.
     pub(crate) fn note_earlier_expiry(&mut self, key: &Key) {
-        if !self.merges_at_level_5() {
+        if !self.merges_with(Feature::MergeRulesOf050) {
             return;
         }
         let Some(expiry) = with_earlier_expiry(&key.head) else { return };

@@ -18,7 +18,7 @@ use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::keys::fields::{self, FieldIndex};
 use flotilla_model::{Element, ExpiringFields, Floor, Parts, Type, keys};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -213,7 +213,7 @@ impl Txn<'_> {
     /// Whether an increment must be written as a value, in order to expire with the field. At level
     /// 4 that takes a value from a lower level, whose expiry a concurrent register contradicts.
     pub(super) fn total_would_outlive(&self, key: &Key, element: &Element) -> bool {
-        if !self.merges_at_level_4() {
+        if !self.merges_with(Feature::MergeRulesOf040) {
             // Only a value can keep a new field from inheriting the register of a removed one.
             let now_ms = self.context.now_ms;
             let is_pending = self.has_pending_expiry(element, Floor::NONE);
@@ -234,7 +234,7 @@ impl Txn<'_> {
             0 => [key.head.floor, key.floor].iter().any(|it| self.has_pending_expiry(element, *it)),
             _ => at > now_ms,
         };
-        if !is_needed || !self.merges_at_level_4() {
+        if !is_needed || !self.merges_with(Feature::MergeRulesOf040) {
             return Parts::NONE;
         }
         element.expire(now_ms);
@@ -288,7 +288,7 @@ impl Txn<'_> {
             FieldExpiry::At(ms) => ms,
             FieldExpiry::Keep => return Ok(()),
         };
-        if self.merges_at_level_4() {
+        if self.merges_with(Feature::MergeRulesOf040) {
             let before = self.element(key, Type::Hash, &field.name)?;
             let (mut element, mut parts) = (self.current(before.clone()), Parts::EXPIRY);
             let moves = self.expiry_in_value(key, &element).is_some();
@@ -298,7 +298,7 @@ impl Txn<'_> {
                 parts |= Parts::REGISTER;
             }
             if self.spares_unseen_writes()
-                && self.merges_at(FormatLevel::SIX)
+                && self.merges_with(Feature::CounterExpiry)
                 && element.keep_expiry_of_totals(self.stamp(), key.floor)
             {
                 parts |= Parts::KEPT;

@@ -8,12 +8,13 @@ use super::field_expiry::FieldExpiry;
 use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::{Element, Parts, Sum, Type};
+use flotilla_topology::features::Feature;
 use std::io;
 
 impl Txn<'_> {
     /// Increments a string, whose value becomes `shown`. Call [`Txn::claim`] first.
     pub(crate) fn add_float_to_string(&mut self, key: &mut Key, shown: Bytes) {
-        if self.merges_at_level_4()
+        if self.merges_with(Feature::MergeRulesOf040)
             && let Some(total) = self.own_total(key, &key.head.string, (Type::String, &shown))
         {
             key.head.string.put_total(total);
@@ -30,7 +31,7 @@ impl Txn<'_> {
         name: &Bytes,
         shown: Bytes,
     ) -> io::Result<()> {
-        if self.merges_at_level_4() {
+        if self.merges_with(Feature::MergeRulesOf040) {
             let ty = Self::type_of(key);
             let before = self.element(key, ty, name)?;
             if !self.total_would_outlive(key, &before)

@@ -49,8 +49,9 @@ use flotilla_model::{
     Amount, Count, Element, Expiry, Floor, Head, Message, MessageKind, Parts, Synced, Type,
     TypeRegister, decode_element_since, decode_head_since,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::Origin;
-use flotilla_topology::policy::{FormatLevel, Policy, PublishScope};
+use flotilla_topology::policy::{Policy, PublishScope};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::cell::Cell;
@@ -233,25 +234,17 @@ impl<'a> Txn<'a> {
         self.context.synced.is_on()
     }
 
-    /// Whether writes follow the merge rules of format level 4: the namespace is synced, and this
-    /// cluster and all its peers can read their state. Reads and merges never depend on this.
-    pub(crate) fn merges_at_level_4(&self) -> bool {
-        self.merges_at(FormatLevel::FOUR)
-    }
-
-    /// The same for format level 5.
-    pub(crate) fn merges_at_level_5(&self) -> bool {
-        self.merges_at(FormatLevel::FIVE)
-    }
-
-    fn merges_at(&self, level: FormatLevel) -> bool {
-        self.is_synced() && self.policy.level.min(self.policy.shipped_level) >= level
+    /// Whether writes follow these merge rules: the namespace is synced, and this cluster and all
+    /// its peers can read their state. Reads and merges never depend on this.
+    #[inline]
+    pub(crate) fn merges_with(&self, rules: Feature) -> bool {
+        self.is_synced() && self.policy.allows(rules)
     }
 
     /// Whether tombstones yield, and writes keep the expiry that they see. A home has no concurrent
     /// writers to provide for, and its rows stay readable for a fenced cluster of level 4.
     fn spares_unseen_writes(&self) -> bool {
-        self.merges_at_level_5() && !self.policy.has_home
+        self.merges_with(Feature::MergeRulesOf050) && !self.policy.has_home
     }
 
     /// Decodes a metadata row. Evaluation must always use this, which fills in missing timestamps.
@@ -421,7 +414,7 @@ impl<'a> Txn<'a> {
         let ships = kind != MessageKind::Notification
             && self.is_synced()
             && self.policy.options.publish == PublishScope::Mesh
-            && self.policy.shipped_level >= FormatLevel::TWO;
+            && self.policy.allows(Feature::MeshMessages);
         self.view.publish(Message { kind, channel, payload, ships });
         self.wrote = true;
     }

@@ -38,7 +38,8 @@ use flotilla_model::staged::{Change, Staged, WriteId, encode_piece};
 use flotilla_model::types::stream::is_entry;
 use flotilla_model::{Effect, Floor, Parts, Type};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::{DiskRoom, FormatLevel};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::DiskRoom;
 use revisions::Revisions;
 use snapshot::Snapshot;
 use std::sync::Arc;
@@ -464,7 +465,8 @@ impl Txn<'_> {
 
     /// Whether this cluster and its peers can read staged pieces.
     pub fn can_stage(&self) -> bool {
-        self.merges_at_level_4() || (!self.is_synced() && self.policy.level >= FormatLevel::FOUR)
+        self.merges_with(Feature::LargeCommands)
+            || (!self.is_synced() && self.policy.level.has(Feature::LargeCommands))
     }
 
     /// `None` if the command must fit one entry.

@@ -23,7 +23,7 @@ use super::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::{Decoder, Encoder};
 use flotilla_model::{Expiry, Floor, Parts, Type, expiry_stamp, keys};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
@@ -48,7 +48,7 @@ impl Txn<'_> {
         if lost.ty == Type::Hash
             && lost != won
             && hidden > won.low
-            && self.policy.level >= FormatLevel::FOUR
+            && self.policy.level.has(Feature::MergeRulesOf040)
             && floor > self.rival_floor(key)?
         {
             let mut value = Encoder::with_capacity(16);

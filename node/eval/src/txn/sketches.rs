@@ -8,7 +8,7 @@ use bytes::Bytes;
 use flotilla_model::chunks::base_row::{self, BaseRow};
 use flotilla_model::hyperloglog::Sketch;
 use flotilla_model::{Head, Parts, encode_head, encode_head_compactly};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 
 impl Txn<'_> {
@@ -25,7 +25,7 @@ impl Txn<'_> {
     #[inline]
     pub(crate) fn renew_base_row(&mut self, key: &mut Key, parts: Parts) {
         if key.head.string.has_layers()
-            && self.policy.level >= FormatLevel::FIVE
+            && self.policy.allows(Feature::CompactSketches)
             && let Some((base, value)) = BaseRow::renewed(key.base_row.as_deref(), &key.head)
         {
             self.put_row(base_row::row(key.slot, &key.name), value, parts);
@@ -70,7 +70,7 @@ impl Txn<'_> {
     /// The value of a metadata row.
     #[inline]
     pub(crate) fn encode_head(&self, head: &Head) -> Bytes {
-        match !self.is_synced() && self.policy.level >= FormatLevel::FIVE {
+        match !self.is_synced() && self.policy.allows(Feature::CompactSketches) {
             true => encode_head_compactly(head),
             false => encode_head(head),
         }

@@ -25,8 +25,8 @@ use crate::limits::STEP_BYTES_MAX;
 use bytes::Bytes;
 use flotilla_model::chunks::{self, CHUNK_BYTES, INLINE_BYTES, PREFIX_BYTES, Role, Version};
 use flotilla_model::{Head, Parts, Type};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -191,7 +191,8 @@ impl Txn<'_> {
                     value[offset..offset + part.len()].copy_from_slice(part);
                 }
                 // An unchanged value keeps its form, by which WATCH and notifications compare it.
-                let may_move = self.merges_at_level_4() && (version.is_some() || old != value);
+                let may_move = self.merges_with(Feature::MergeRulesOf040)
+                    && (version.is_some() || old != value);
                 self.claim(&mut key, Type::String);
                 self.write_string(&mut key, value.into());
                 if may_move {
@@ -216,7 +217,7 @@ impl Txn<'_> {
         for &(offset, part) in parts {
             start.iter_mut().skip(offset).zip(part).for_each(|(old, new)| *old = *new);
         }
-        self.merges_at_level_4() && !start.starts_with(SKETCH_MAGIC)
+        self.merges_with(Feature::MergeRulesOf040) && !start.starts_with(SKETCH_MAGIC)
     }
 
     /// Changes a version that this cluster wrote, in place.
@@ -282,7 +283,7 @@ impl Txn<'_> {
 
     /// Whether every reader of this group's log understands chunks.
     fn ships_chunks(&self) -> bool {
-        self.policy.shipped_level >= FormatLevel::TWO
+        self.policy.allows(Feature::ChunkedStrings)
     }
 
     /// Brings the chunks in line with the register, before the key is saved.

@@ -11,7 +11,7 @@ use super::{Key, Txn};
 use bytes::Bytes;
 use flotilla_model::keys::order::Span;
 use flotilla_model::{Count, Type, keys};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 use std::ops::RangeInclusive;
 
@@ -23,7 +23,7 @@ impl Txn<'_> {
     /// Whether a trim of this many elements uses [`Txn::trim_range`]. An exporter below format level
     /// 5 would write the whole key again.
     pub(crate) fn trims_by_range(&self, many: u64) -> bool {
-        many > ROW_BY_ROW_MAX && !self.is_synced() && self.policy.level >= FormatLevel::FIVE
+        many > ROW_BY_ROW_MAX && !self.is_synced() && self.policy.allows(Feature::FastTrims)
     }
 
     /// Removes the `many` elements with these names, which are the first or the last of a visible

@@ -18,7 +18,7 @@ use flotilla_model::staged::WriteId;
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::command::{Command, Family};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 use tokio::sync::oneshot;
 
@@ -126,7 +126,7 @@ impl Leader {
             _ => match self.attempt(rows, clock, job, request)? {
                 Ok(reply) if plan.is_some() && !reply.is_error() => {
                     // No other copy learns the reply before the end, see `resends`.
-                    let known = plan.filter(|_| self.policy.level >= FormatLevel::SIX);
+                    let known = plan.filter(|_| self.policy.allows(Feature::WaitingClaims));
                     let news = Progress::Committed(reply.clone(), known);
                     let ended = self.await_unlock(rows, clock, (request, claim), at, (reply, plan));
                     return Ok(Some(ended?.unwrap_or(news)));

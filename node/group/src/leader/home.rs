@@ -27,7 +27,7 @@ use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{Home, NamespaceHome};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 use std::sync::Arc;
@@ -278,7 +278,7 @@ impl Leader {
         let is_due = order.is_loading(context.origin.incarnation);
         let discard = order.discard.filter(|it| is_due && it.cut_off_ms > self.gate.discarded_ms);
         if (Some(order.home) <= self.gate.home && discard.is_none())
-            || self.policy.level < FormatLevel::TWO
+            || !self.policy.level.has(Feature::Homes)
             || self.run.is_stopped()
             || self.split.is_closed()
             || !self.run.synced(&context, rows)?.is_on()
@@ -306,13 +306,18 @@ impl Leader {
         answer: oneshot::Sender<EntryOutcome>,
     ) -> io::Result<()> {
         let context = self.context.clone();
-        let level = match request.notice {
-            Notice::Differs | Notice::AcceptLoss => FormatLevel::FIVE,
-            Notice::Audit(_) => FormatLevel::FOUR,
-            _ => FormatLevel::THREE,
+        let feature = match request.notice {
+            Notice::Differs | Notice::AcceptLoss => Feature::IncompleteCopies,
+            Notice::Audit(_) => Feature::AuditCheckpoints,
+            Notice::Guard(_) => Feature::AutomaticFailover,
+            Notice::Dependency(_) => Feature::OrderedMoves,
+            // `stay_open` checks its own, later level.
+            Notice::Assignment(_) | Notice::RolledBack | Notice::CutOff | Notice::StayOpen(_) => {
+                Feature::LostState
+            }
         };
         if request.incarnation != context.origin.incarnation
-            || self.policy.level < level
+            || !self.policy.level.has(feature)
             || !self.run.synced(&context, rows)?.is_on()
         {
             let _ = answer.send(EntryOutcome::NotApplied);

@@ -14,7 +14,8 @@ use flotilla_eval::{Txn, notify};
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::{FormatLevel, KeyspaceEvents, Policy};
+use flotilla_topology::features::Feature;
+use flotilla_topology::policy::{KeyspaceEvents, Policy};
 use std::io;
 
 impl Leader {
@@ -24,7 +25,7 @@ impl Leader {
         policy.has_home = self.policy.has_home;
         if policy.events.flags != 0 || policy.has_home {
             // The setting cannot have been stored at a lower level.
-            policy.level = policy.level.max(FormatLevel::TWO);
+            policy.level = policy.level.max(Feature::Homes.level());
         }
         self.policy = policy;
         self.run.policy = policy;
@@ -65,7 +66,7 @@ impl Leader {
     /// Whether the format levels that this leader knows of allow the work.
     pub fn has_level_for(&self, work: &Work) -> bool {
         let policy = &self.policy;
-        if policy.shipped_level >= FormatLevel::TWO {
+        if policy.allows(Feature::ShippedCommands) {
             return true;
         }
         let allowed = |command: &Command| has_level_for(policy, command);
@@ -73,7 +74,7 @@ impl Leader {
             Work::Exec { commands, .. } => commands.iter().all(allowed),
             Work::Ask { ask: Ask::Transact(all), .. } => all.commands().all(allowed),
             Work::Ask { ask, .. } => {
-                matches!(ask, Ask::Watch(_)) || policy.level >= FormatLevel::TWO
+                matches!(ask, Ask::Watch(_)) || policy.allows(Feature::CommandsOf020)
             }
             _ => true,
         }
@@ -85,6 +86,7 @@ mod tests {
     use super::*;
     use crate::testing::{Solo, command};
     use flotilla_model::entry::Entry;
+    use flotilla_topology::policy::FormatLevel;
     use tokio::sync::oneshot;
 
     fn at(level: FormatLevel, shipped_level: FormatLevel) -> Policy {

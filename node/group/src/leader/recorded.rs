@@ -4,7 +4,7 @@ use super::{Leader, LeaderClock, Work};
 use crate::messages::recorded::{Recording, ReplyAddress, gap, unrecordable};
 use flotilla_model::view::{Rows, View};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -17,7 +17,7 @@ impl Leader {
         // A record counts as a confirmation, and a takeover may ignore the copy of such a cluster.
         let cluster = recording.address.cluster;
         let is_ignored = self.guarded().is_some_and(|it| it.terms.without.contains(&cluster));
-        (is_ignored || self.policy.shipped_level < FormatLevel::FIVE).then(unrecordable)
+        (is_ignored || !self.policy.allows(Feature::Forwarding)).then(unrecordable)
     }
 
     /// As [`Leader::evaluate`], for one command or transaction whose reply is recorded.
@@ -44,7 +44,7 @@ impl Leader {
 
     /// Call it after rows of a full sync were merged into the open entry.
     pub(super) fn note_unrecorded_writes(&mut self) {
-        let may_forward = self.policy.has_home && self.policy.level >= FormatLevel::FIVE;
+        let may_forward = self.policy.has_home && self.policy.level.has(Feature::Forwarding);
         if may_forward && !self.run.overlay.entry_is_empty() {
             View::new(&BTreeMap::new(), &mut self.run.overlay).publish(gap());
         }

@@ -9,7 +9,7 @@ use crate::sync::rollback_detection::record::{Record, passed};
 use crate::sync::rollback_detection::{Gap, current_id};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 use tokio::sync::oneshot;
@@ -119,7 +119,7 @@ impl Leader {
         }
         self.choose_counter_id(rows)?;
         let view = View::new(rows, &mut self.run.overlay);
-        let asks_voters = self.gate.is_guarded() && self.policy.shipped_level >= FormatLevel::FOUR;
+        let asks_voters = self.gate.is_guarded() && self.policy.allows(Feature::OlderCopies);
         if self.rollback_detection == Tracking::Unconfirmed
             && (asks_voters || passed(&view)?.is_some())
         {

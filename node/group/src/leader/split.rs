@@ -24,8 +24,8 @@ use flotilla_model::Parts;
 use flotilla_model::entry::Entry;
 use flotilla_model::view::{Rows, View};
 use flotilla_topology::api::{SplitOrder, SplitRole};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::Epoch;
-use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::io;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ impl Leader {
 
     /// The latest map's order, if the leader can act on it.
     fn order_to_follow(&self) -> Option<SplitOrder> {
-        let may_write = self.policy.level >= FormatLevel::FIVE && !self.run.is_stopped();
+        let may_write = self.policy.allows(Feature::Splits) && !self.run.is_stopped();
         self.split.order().filter(|_| may_write)
     }
 
@@ -179,7 +179,7 @@ impl Leader {
         clock: LeaderClock,
         step: &SplitStep,
     ) -> io::Result<Answer> {
-        if self.policy.level < FormatLevel::FIVE {
+        if !self.policy.allows(Feature::Splits) {
             let reason = "a split needs format level 5: upgrade every member first";
             return Ok(Answer::Refused(reason.to_owned()));
         }

@@ -12,6 +12,7 @@ use flotilla_eval::colocation::uses_all_keys;
 use flotilla_eval::{Comparison, Condition};
 use flotilla_protocol::command::{Command, CommandError, Place};
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::policy::{FormatLevel, KeyspaceEvents, TransferStep};
 
@@ -150,7 +151,7 @@ impl Transaction {
 
     /// Refuses a transaction that a leader at this format level may be unable to decode.
     pub fn check_level(&self, level: FormatLevel) -> Result<(), Reply> {
-        if level >= FormatLevel::FOUR {
+        if level.has(Feature::LargeTransactions) {
             return Ok(());
         }
         let limit = if self.then.len() + self.otherwise.len() > LEVEL_3_COMMANDS_MAX {

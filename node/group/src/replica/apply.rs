@@ -31,6 +31,7 @@ use flotilla_raft::{
     Applied, Body, Committed, Outcome, SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine,
 };
 use flotilla_topology::api::{ClusterMap, RewindStart};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::{Hlc, Stamp};
@@ -154,7 +155,8 @@ impl Machine {
     pub fn note_loss(&self, map: &ClusterMap, note: LossNote) -> io::Result<()> {
         let namespace = map.group(self.group).map(|it| it.namespace);
         let is_synced = namespace.and_then(|id| map.namespace(id)).is_some_and(|it| it.spec.synced);
-        let is_marked = is_synced && !map.peers.is_empty() && map.level >= FormatLevel::FIVE;
+        let is_marked =
+            is_synced && !map.peers.is_empty() && map.level.has(Feature::IncompleteCopies);
         let rows = TabletRows::new(&self.engine, self.meta.tablet);
         let is_marked = is_marked || SplitRecord::read(&rows)?.is_copying();
         if !is_marked || flotilla_base::flaws::leaves_incomplete_unmarked() {

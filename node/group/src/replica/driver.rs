@@ -28,6 +28,7 @@ use flotilla_eval::large_writes::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
 use flotilla_topology::api::NamespaceHome;
+use flotilla_topology::features::Feature;
 use flotilla_topology::policy::{FormatLevel, SharedPolicy};
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
@@ -289,7 +290,7 @@ impl Evaluator {
             policy.level = policy.level.max(self.applied.borrow().level);
         }
         leader.space_error = policy.lacks_space().then(|| self.policy.space_error()).flatten();
-        leader.resends.are_claims_required = policy.level >= FormatLevel::FIVE;
+        leader.resends.are_claims_required = policy.allows(Feature::Claims);
         leader.set_policy(policy);
     }
 

@@ -33,8 +33,8 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_model::full_state::{RangeRows, RowRange, Units, encode_effect};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, LogId};
-use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -131,14 +131,14 @@ impl SyncSnapshots {
         }
         let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
-        if group.policy.get().shipped_level < FormatLevel::THREE {
+        if !group.policy.get().allows(Feature::LostState) {
             state.histories.clear();
         } else if peer == ClusterId(0) {
             // A tool may be too old to read any, but a failback must save the skipped writes.
             let has_home = state.home.is_some();
             state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
         }
-        if peer == ClusterId(0) || group.policy.get().shipped_level < FormatLevel::FIVE {
+        if peer == ClusterId(0) || !group.policy.get().allows(Feature::IncompleteCopies) {
             // An earlier release cannot read the holes, and would rewind to this snapshot.
             let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
             if state.holes.take().is_some() && would_rewind {

@@ -20,6 +20,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_eval::{LoserKind, Losers, MissingBase, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Message, Parts, ShippedMessage, Synced, VersionVector, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, LogId, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
@@ -175,7 +176,7 @@ fn decode_after(
     let messages = decode_messages(bodies, context.origin.cluster, wall_ms);
     let mut contents = Contents { effects: effects?, messages: messages?, statement };
     // Below level 2 this cluster has no subscribers, and a replica might not read the entry.
-    if level < FormatLevel::TWO {
+    if !level.has(Feature::MeshMessages) {
         contents.messages.clear();
     }
     Ok(contents)
@@ -260,7 +261,7 @@ fn last_statement<'b>(
     level: FormatLevel,
 ) -> Result<Option<Statement>, String> {
     let Some(body) = bodies.filter(|body| Statement::is_one(body)).last() else { return Ok(None) };
-    if level < FormatLevel::TWO {
+    if !level.has(Feature::Homes) {
         return Err(HOME_NEEDS_LEVEL_2.to_owned());
     }
     Statement::decode(body).map(Some).map_err(|error| format!("{error}: upgrade this cluster"))

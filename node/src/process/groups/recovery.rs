@@ -9,8 +9,8 @@ use flotilla_group::sync::incomplete::LossNote;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_raft::{Member, force_sole_voter, is_forced};
 use flotilla_topology::api::{ClusterMap, ForcedRecovery, HostedReplicas};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{Epoch, GroupId, ReplicaId, Role};
-use flotilla_topology::policy::FormatLevel;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl NewerMap {
     /// Asks all other nodes. Expelled replicas that return together are still a majority of their
     /// old membership, and without PD only another node can tell them so.
     pub(super) async fn ask(self, routes: Arc<RoutingTable>) {
-        let Some(map) = routes.map().filter(|map| map.level >= FormatLevel::TWO) else { return };
+        let Some(map) = routes.map().filter(|map| map.allows(Feature::Recovery)) else { return };
         let own = (map.epoch, map.directories.get(&routes.node));
         let Ok(payload) = serde_json::to_vec(&own).map(Bytes::from) else { return };
         let others = map.nodes.iter().filter(|node| node.name != routes.node);

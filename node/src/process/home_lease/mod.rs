@@ -18,8 +18,8 @@ use flotilla_failover::policy::Clusters;
 use flotilla_failover::timing::{CLAIM_INTERVAL_MS, CLAIM_RETRY_MS, LEASE_USED_MS};
 use flotilla_net::tls::Tls;
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -76,7 +76,8 @@ impl Claimant {
     }
 
     fn round(&mut self) {
-        let Some(map) = self.keeper.routes.map().filter(|map| map.level >= FormatLevel::THREE)
+        let Some(map) =
+            self.keeper.routes.map().filter(|map| map.level.has(Feature::AutomaticFailover))
         else {
             return;
         };

@@ -25,8 +25,8 @@ use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_raft::log::{GroupLog, Log, LogStore};
 use flotilla_topology::api::RewindStart;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, LogId};
-use flotilla_topology::policy::FormatLevel;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -241,7 +241,7 @@ fn read_rows(snapshot: &dyn Rows, from: &Bytes) -> io::Result<Answer> {
 }
 
 async fn step(group: &Group, step: Step) -> io::Result<Answer> {
-    if group.policy.get().level < FormatLevel::TWO {
+    if !group.policy.get().allows(Feature::Archives) {
         let reason = "archives and restores need format level 2: upgrade every member first";
         return Ok(Answer::Refused(reason.to_owned()));
     }

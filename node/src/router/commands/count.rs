@@ -21,8 +21,8 @@ use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::database::database_number;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId, Role};
-use flotilla_topology::policy::FormatLevel;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -212,7 +212,8 @@ impl RoutingTable {
             groups.push(info.id);
             if let Some(group) = self.group(info.id) {
                 counts.start_local(group);
-            } else if let Some(node) = host_of(map, info).filter(|_| map.level >= FormatLevel::TWO)
+            } else if let Some(node) =
+                host_of(map, info).filter(|_| map.allows(Feature::Operations))
             {
                 remote.entry(node).or_default().push(info.id);
             }

@@ -9,8 +9,8 @@ use flotilla_group::messages::transaction::Ask;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::policy::FormatLevel;
 use futures::{StreamExt, stream};
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,7 @@ impl Router {
             join_names(chosen.map(|info| info.spec.name.as_str()))
         };
         tracing::info!(namespaces, command = text, client, "starting a bulk delete");
-        if self.routes.common_policy().level < FormatLevel::THREE {
+        if !self.routes.common_policy().allows(Feature::DeletionNotes) {
             return;
         }
         let note = DeletionNote { id: rand::random(), before_ms: 0, command: text, client };

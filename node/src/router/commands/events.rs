@@ -11,12 +11,13 @@ use crate::router::Router;
 use crate::router::split::group_of;
 use crate::router::transact::no_map;
 use crate::server::{ClientPort, SessionView, unknown_outcome};
-use flotilla_eval::admission::require_level_2;
+use flotilla_eval::admission::require;
 use flotilla_eval::notify::{SETTING_NAME, parse_flags};
 use flotilla_group::messages::transaction::Ask;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::database::database_number;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::KeyspaceEvents;
 use flotilla_topology::slot::Slot;
@@ -35,7 +36,9 @@ impl Router {
         flags: Option<u16>,
     ) -> Result<u16, Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
-        if let Err(refusal) = require_level_2(&self.routes.common_policy(), SETTING_NAME, false) {
+        if let Err(refusal) =
+            require(&self.routes.common_policy(), Feature::CommandsOf020, SETTING_NAME)
+        {
             return if flags.unwrap_or(0) == 0 { Ok(0) } else { Err(refusal) };
         }
         // The command names no key, so the cluster port forwards it too.

@@ -6,12 +6,13 @@ use crate::router::split::group_of;
 use crate::router::transact::no_map;
 use crate::server::{BatchLimits, ClientPort, SessionView};
 use bytes::Bytes;
-use flotilla_eval::admission::require_level_2;
+use flotilla_eval::admission::require;
 use flotilla_eval::{RangeOptions, RangePage};
 use flotilla_model::Type;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
 use futures::{StreamExt, stream};
@@ -34,7 +35,11 @@ impl Router {
         command: &Command,
         limits: &BatchLimits,
     ) -> Result<Reply, Reply> {
-        require_level_2(&self.routes.policy(map, session.namespace), "flotilla|range", false)?;
+        require(
+            &self.routes.policy(map, session.namespace),
+            Feature::CommandsOf020,
+            "flotilla|range",
+        )?;
         let options = RangeOptions::parse(&command.args)?;
         let routing = map.routing(session.namespace);
         let slot = routing.slot_of_prefix(&options.prefix).ok_or_else(|| not_fixed(routing))?;
@@ -72,7 +77,11 @@ impl Router {
         (options.ty, options.with_values) = (Some(Type::String), true);
         let command = Command::parse(options.to_args()).map_err(|error| error.reply())?;
         self.admit(session.namespace, &command)?;
-        require_level_2(&self.routes.policy(&map, session.namespace), "prefix scan", false)?;
+        require(
+            &self.routes.policy(&map, session.namespace),
+            Feature::CommandsOf020,
+            "prefix scan",
+        )?;
 
         // This fails if the namespace is gone, which must not look like an empty page.
         let mut groups = vec![group_of(&map, session.namespace, slot.unwrap_or_default())?];

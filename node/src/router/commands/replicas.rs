@@ -8,8 +8,8 @@ use flotilla_group::messages::exec::encode_barriers_request;
 use flotilla_group::replica::transfer::decode_applied;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId, Role};
-use flotilla_topology::policy::FormatLevel;
 use futures::future::join_all;
 use futures::stream::{self, BoxStream, StreamExt};
 use parking_lot::Mutex;
@@ -56,7 +56,7 @@ impl RoutingTable {
 
     /// Makes a call that is answered with a list of numbers.
     async fn ask_numbers(&self, node: &str, kind: u16, payload: Bytes) -> Option<Vec<u64>> {
-        self.map().filter(|map| map.level >= FormatLevel::TWO)?;
+        self.map().filter(|map| map.allows(Feature::Operations))?;
         let client = self.client(Role::Node, node)?;
         decode_applied(&client.call(Class::Forward, kind, payload, CALL_DEADLINE).await.ok()?).ok()
     }
@@ -73,7 +73,7 @@ impl RoutingTable {
             let port = answer.and_then(|answer| u16::try_from(*answer.first()?).ok());
             ports.set(&node.name, port);
         });
-        if map.level >= FormatLevel::TWO {
+        if map.allows(Feature::Operations) {
             join_all(asked).await;
         }
     }

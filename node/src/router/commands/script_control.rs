@@ -11,8 +11,8 @@ use flotilla_base::codec::Encoder;
 use flotilla_group::messages::script::CacheRequest;
 use flotilla_protocol::resp::Reply;
 use flotilla_script::CallKind;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::NamespaceId;
-use flotilla_topology::policy::FormatLevel;
 use futures::StreamExt;
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ impl Router {
     /// The replies of this node and, from format level 4, of the others that answer.
     async fn ask_every_node(&self, request: CacheRequest) -> Vec<Reply> {
         let mut replies = vec![self.routes.script_reply(&request)];
-        if self.routes.map().is_some_and(|map| map.level >= FormatLevel::FOUR) {
+        if self.routes.map().is_some_and(|map| map.allows(Feature::ScriptControl)) {
             let mut answers = self.ask_other_nodes(&request, CONTROL_DEADLINE);
             while let Some(answer) = answers.next().await {
                 replies.extend(answer);

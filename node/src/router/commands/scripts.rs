@@ -13,7 +13,7 @@ use crate::server::{BatchLimits, ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_definitions::messages::Kind;
-use flotilla_eval::admission::{require_level_2, require_scripts};
+use flotilla_eval::admission::{require, require_scripts};
 use flotilla_group::messages::script::{
     CacheRequest, Caller, DIGESTS_MAX, is_function_call, key_count, long_body, missing_body, seal,
 };
@@ -22,6 +22,7 @@ use flotilla_protocol::command::{Command, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{CallKind, Digest, check_script, is_read_only_script};
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, Role};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, Stream, StreamExt};
@@ -151,7 +152,7 @@ impl Router {
 
     fn check_level(&self, session: SessionView, command: &Command) -> Result<(), Reply> {
         let Some(map) = self.routes.map() else { return Ok(()) };
-        require_level_2(&map.policy(session.namespace), command.spec.name, false)
+        require(&map.policy(session.namespace), Feature::CommandsOf020, command.spec.name)
     }
 
     async fn script(&self, args: &[Bytes]) -> Result<Reply, Reply> {

@@ -21,8 +21,9 @@ use flotilla_group::messages::transaction::{Ask, Transaction, Watch, watched};
 use flotilla_protocol::command::{Command, Id, TABLE};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::policy::{FormatLevel, TransferStep};
+use flotilla_topology::policy::TransferStep;
 use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +71,7 @@ fn is_busy_key(reply: &Reply) -> bool {
 impl KeyAt<'_> {
     fn in_step(self, step: TransferStep) -> Self {
         // Below level 2 there are no notifications, and a leader may not know the request.
-        let step = (self.router.routes.level() >= FormatLevel::TWO).then_some(step);
+        let step = (self.router.routes.level().has(Feature::CommandsOf020)).then_some(step);
         KeyAt { step, ..self }
     }
 
@@ -135,7 +136,7 @@ impl KeyAt<'_> {
         let (map, both) = (self.map, [self.session.namespace, copy.session.namespace]);
         let synced = map.namespaces.iter().filter(|it| both.contains(&it.id) && it.spec.synced);
         let has_home = both.iter().any(|id| map.home_of(*id).is_some());
-        if !has_home || synced.count() < both.len() || map.level < FormatLevel::THREE {
+        if !has_home || synced.count() < both.len() || !map.level.has(Feature::OrderedMoves) {
             return Ok(());
         }
         let added = self.router.routes.across_splits(&both, |map| self.depend_on(copy, map));

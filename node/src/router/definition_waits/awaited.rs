@@ -10,8 +10,8 @@ use flotilla_group::replica::Group;
 use flotilla_net::pd_client::PdClient;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::ClusterMap;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -101,7 +101,9 @@ impl RoutingTable {
 
 async fn follow(routes: Arc<RoutingTable>, pd: Arc<PdClient>, file: PathBuf) {
     loop {
-        let asks = pd.map().is_some_and(|it| it.level >= FormatLevel::FOUR && !it.homes.is_empty());
+        let asks = pd
+            .map()
+            .is_some_and(|it| it.level.has(Feature::AwaitedDefinitions) && !it.homes.is_empty());
         if asks
             && let Ok(names) = routes.awaited.ask_pd::<BTreeSet<String>>(&PdQuery::Awaited).await
         {

@@ -37,8 +37,8 @@ use flotilla_group::messages::forwarding::{Step, StepOutcome};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, Home};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use stats::Counts;
@@ -233,11 +233,9 @@ impl Router {
         let map = self.routes.map().ok_or_else(|| Obstacle::Lasting(no_map()))?;
         let info = map.namespace(session.namespace);
         let info = info.ok_or_else(|| refused("ERR the namespace was dropped"))?;
-        if map.level < FormatLevel::FIVE {
-            return Err(refused(
-                "ERR writes on the forwarding port need format level 5: upgrade every member of \
-                 this cluster first (see flotilla status)",
-            ));
+        if let Err(missing) = map.level.require(Feature::Forwarding) {
+            let line = format!("ERR writes on the forwarding port need {missing:#}");
+            return Err(Obstacle::Lasting(Reply::error(line)));
         }
         if request.deadline.is_some_and(|it| Instant::now() >= it.last_attempt) {
             return Err(refused("TRYAGAIN not applied: not started within reply_deadline_ms"));

@@ -19,8 +19,8 @@ use flotilla_group::messages::forwarding::{Step, StepOutcome};
 use flotilla_group::messages::recorded::{ReplyLookup, ReplyQuery};
 use flotilla_protocol::command::Command;
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -70,7 +70,7 @@ impl Router {
         let is_recordable = step.writes()
             && keys.peek().is_some()
             && step.commands().all(is_shipped)
-            && self.routes.policy(map, session.namespace).shipped_level >= FormatLevel::FIVE;
+            && self.routes.policy(map, session.namespace).allows(Feature::Forwarding);
         is_recordable.then(|| place(map, session, keys).ok()).flatten()
     }
 

@@ -13,8 +13,9 @@ use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::{DiskLevel, FormatLevel};
+use flotilla_topology::policy::DiskLevel;
 use std::sync::Arc;
 
 /// Once the replies to a batch take this much, its other commands are left for the next request.
@@ -94,7 +95,7 @@ impl Router {
         peer: ClusterId,
         request: &ForwardRequest,
     ) -> Result<&'m NamespaceInfo, Relayed> {
-        if map.level < FormatLevel::FIVE {
+        if !map.level.has(Feature::Forwarding) {
             return Err(Relayed::Refused("it is below format level 5: upgrade it".into()));
         }
         if !map.peer(peer).is_some_and(|peer| peer.counts()) {

@@ -3,12 +3,13 @@
 use super::super::session::Session;
 use super::{display_name, error_about, integer, timeout};
 use bytes::Bytes;
-use flotilla_eval::admission::require_level_2;
+use flotilla_eval::admission::require;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
 use flotilla_protocol::command::{Command, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,7 +102,7 @@ fn synced_map(session: &Session, command: &str) -> Result<Arc<ClusterMap>, Reply
     }
     let selected = session.view()?.namespace;
     let map = backend.map().ok_or_else(|| session.no_namespace(&session.namespace))?;
-    require_level_2(&map.policy(selected), command, false)?;
+    require(&map.policy(selected), Feature::CommandsOf020, command)?;
     if !map.namespace(selected).is_some_and(|info| info.spec.synced) {
         return Err(Reply::error(format!(
             "ERR '{command}' needs a synced namespace, and '{}' is not synced (see flotilla \

@@ -6,8 +6,8 @@ use flotilla_client::poll::{Polled, poll_until};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, GroupInfo, HomeState, HomeStatus, Status};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Incarnation};
-use flotilla_topology::policy::FormatLevel;
 use futures::future::try_join_all;
 use std::time::{Duration, Instant};
 
@@ -26,7 +26,7 @@ pub(super) async fn keep_homes_open(
     next: Incarnation,
 ) -> anyhow::Result<()> {
     let own = &snapshot.statuses[&cluster];
-    if own.map.level < FormatLevel::FOUR || next <= own.map.incarnation {
+    if !own.map.level.has(Feature::SparedNamespaces) || next <= own.map.incarnation {
         return Ok(());
     }
     let stays = |home: &&HomeStatus| {

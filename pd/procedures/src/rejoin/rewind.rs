@@ -13,8 +13,8 @@ use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::Notice;
 use flotilla_topology::api::{Home, HomeState, LosslessTakeover, PdRequest, Status};
 use flotilla_topology::database::join_names;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::regions::{Answer::Warn, Defect};
 use futures::future::try_join_all;
 use std::path::Path;
@@ -106,7 +106,7 @@ pub async fn prepare(
     let Rejoin { clusters, cluster, .. } = *rejoin;
     let (own, regions) = (&snapshot.statuses[&cluster], snapshot.regions());
     let name = &own.map.name;
-    if own.map.level < FormatLevel::THREE {
+    if !own.map.level.has(Feature::Rewinds) {
         bail!(
             "refused: `{name}` is at format level {}, and would delete its copy before it has \
              another: upgrade all its members first",

@@ -4,7 +4,7 @@
 use crate::state::State;
 use crate::state::namespaces::{GROUPS_MAX, PARTITIONS_MAX, split_command};
 use flotilla_topology::api::{GroupLoad, NamespaceInfo, NodeLoad};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::units::format_size;
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ const GROWTH_FACTOR: usize = 4;
 impl State {
     /// At most one notice for each namespace, and none while any split distorts the figures.
     pub(super) fn large_group_notices(&self, lines: &mut Vec<String>) {
-        if self.durable.level() < FormatLevel::FIVE
+        if !self.durable.level().has(Feature::Splits)
             || self.map.namespaces.iter().any(NamespaceInfo::is_staging)
         {
             return;

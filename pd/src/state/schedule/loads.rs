@@ -7,6 +7,7 @@ use super::space::fixed_margin;
 use crate::state::State;
 use crate::state::durable::GroupRecord;
 use flotilla_topology::api::{GroupLoad, NodeLoad, OperationKind, PdRequest};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::placement::{
     Balancing, CannotMove, Change, Disks, Host, Measure, Members, NoRoom, Planner,
@@ -33,7 +34,7 @@ impl State {
                 disk.stopped.dedup();
             }
             self.live.loads.insert(name.clone(), Arc::new(load));
-        } else if level < FormatLevel::FOUR {
+        } else if !level.has(Feature::LoadBalancing) {
             self.live.loads.remove(name);
         }
     }
@@ -41,7 +42,7 @@ impl State {
     /// Whether PD balances by the figures. The format level shows that every node reports them,
     /// and unlike the reports themselves it does not change when a node restarts.
     pub(super) fn weighs(&self) -> bool {
-        self.durable.level() >= FormatLevel::FOUR && !self.live.loads.is_empty()
+        self.durable.level().has(Feature::LoadBalancing) && !self.live.loads.is_empty()
     }
 
     /// Whether the first figures of a live node are still to come.

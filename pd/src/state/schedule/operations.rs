@@ -15,8 +15,8 @@ use flotilla_topology::api::{
     ClusterMap, Operation, OperationKind, OperationState, PlacementRules, ReplicaMove,
     ScheduleStatus,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
-use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -222,7 +222,7 @@ impl State {
 
     /// Whether PD may schedule at all. A store that is out of date would issue ids twice.
     fn can_schedule(&self) -> bool {
-        self.durable.level() >= FormatLevel::TWO
+        self.durable.level().has(Feature::Operations)
             && self.behind().is_none()
             && self.check_no_foreign_replicas().is_ok()
     }

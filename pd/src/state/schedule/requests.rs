@@ -10,9 +10,9 @@ use crate::state::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{
     NamespaceSpec, OperationKind, OperationState, Placement, SchedulePlan, ScheduleRequest,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, NamespaceId, Role};
 use flotilla_topology::placement::Change;
-use flotilla_topology::policy::FormatLevel;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,11 +64,8 @@ impl State {
         request: ScheduleRequest,
         dry_run: bool,
     ) -> Result<Done, Refusal> {
-        if self.durable.level() < FormatLevel::TWO {
-            refuse!(
-                "operations need format level 2: upgrade every member of this cluster first (see \
-                 `flotilla status`)"
-            );
+        if let Err(missing) = self.durable.level().require(Feature::Operations) {
+            refuse!("operations need {missing}");
         }
         if self.listens() {
             return Ok(Done::NotYet);

@@ -12,8 +12,8 @@ use crate::state::problems::count_groups;
 use crate::state::speakers::taken;
 use crate::state::{Done, Refusal, State};
 use flotilla_topology::api::OperationKind;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, ReplicaId};
-use flotilla_topology::policy::FormatLevel;
 
 impl State {
     /// The answer to a known node that registers with another directory; `None` if it may return.
@@ -29,7 +29,7 @@ impl State {
             );
             Some(taken(process, may_pass, reason))
         };
-        if process == 0 || self.durable.level() < FormatLevel::TWO {
+        if process == 0 || !self.durable.level().has(Feature::Recovery) {
             let remedy = format!(
                 "start it with its old directory, or give it a new name and run `flotilla member \
                  replace {name}`"

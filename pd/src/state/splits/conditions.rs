@@ -7,8 +7,9 @@ use crate::state::{Refusal, State, refuse};
 use flotilla_topology::api::{
     Home, HomeState, LinkStatus, NamespaceInfo, PeerCluster, Standing, View,
 };
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
-use flotilla_topology::policy::{FormatLevel, Split};
+use flotilla_topology::policy::Split;
 use flotilla_topology::refusal::RefusalKind;
 use std::collections::BTreeMap;
 
@@ -145,7 +146,7 @@ impl State {
             return Some(format!("cluster `{name}` has fenced a cluster"));
         }
         match self.durable.peers[&peer.id].level {
-            Some(level) if level >= FormatLevel::FIVE => None,
+            Some(level) if level.has(Feature::LinkedSplits) => None,
             Some(_) => Some(format!("cluster `{name}` is below format level 5")),
             None => Some(format!("no syncer has reached cluster `{name}` yet")),
         }

@@ -7,7 +7,7 @@ use flotilla_group::sync::full::changes::{
     ChangedKeys, ChangesAnswer, ChangesRequest, Next, Page, Query,
 };
 use flotilla_net::transport::kinds;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 
 #[derive(Clone, Copy)]
 enum Side {
@@ -21,7 +21,9 @@ impl Sending<'_> {
         &mut self,
     ) -> Result<Result<ChangedKeys, &'static str>, SendError> {
         let level = self.kept.leaders.map().map(|map| map.level);
-        if self.link.version < CHANGES_VERSION || level < Some(FormatLevel::FIVE) {
+        if self.link.version < CHANGES_VERSION
+            || level.is_none_or(|it| !it.has(Feature::ChangedKeys))
+        {
             return Ok(Err("a cluster is below format level 5"));
         }
         let (group, cut) = (self.route.group, Some(self.kept.cut));

@@ -10,7 +10,7 @@ use flotilla_backup::restore::in_place::Counts;
 use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
 use flotilla_procedures::report::Report as Steps;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::regions::{AtRisk, History};
 use futures::future::try_join_all;
 use std::time::Instant;
@@ -44,7 +44,7 @@ impl Rebuild<'_> {
         let (from, deadline) = (writer.map().cluster, Instant::now() + READY_TIMEOUT);
         for cluster in self.holders(namespace) {
             let map = cluster.map();
-            if map.cluster == from || map.level < FormatLevel::FOUR {
+            if map.cluster == from || !map.allows(Feature::RebuildMarks) {
                 continue;
             }
             poll_until(deadline, POLL_INTERVAL, async || {

@@ -1,7 +1,7 @@
 //! Reads and writes a whole hash with its field expiries, for `contents`.
 
 use super::contents::Contents;
-use crate::admission::require_level_2;
+use crate::admission::require;
 use crate::commands::shared::args::Stop;
 use crate::commands::shared::collection::Budget;
 use crate::limits::WRITE_BYTES_MAX;
@@ -9,6 +9,7 @@ use crate::txn::field_expiry::{FieldExpiry, TimedField};
 use crate::txn::{Key, Txn};
 use flotilla_model::Type;
 use flotilla_model::keys::escaped_len;
+use flotilla_topology::features::Feature;
 use std::io;
 
 /// The contents of a hash with these fields: a plain hash if none of them has an expiry.
@@ -47,7 +48,8 @@ pub(super) fn admit(txn: &Txn<'_>, contents: Contents) -> Result<Option<Contents
     let Contents::ExpiringHash(mut fields) = contents else { return Ok(Some(contents)) };
     fields.retain(|field| field.expires_ms.is_none_or(|ms| ms > txn.context.now_ms));
     if fields.iter().any(|field| field.expires_ms.is_some()) {
-        require_level_2(txn.policy(), "hash field expiry", true).map_err(Stop::Reply)?;
+        require(txn.policy(), Feature::ShippedCommands, "hash field expiry")
+            .map_err(Stop::Reply)?;
     }
     Ok((!fields.is_empty()).then(|| contents_of(fields)))
 }

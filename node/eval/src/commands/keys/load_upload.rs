@@ -26,7 +26,7 @@ use flotilla_model::keys::escaped_len;
 use flotilla_model::staged::{Staged, decode_piece};
 use flotilla_model::{Parts, Type};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
@@ -35,7 +35,7 @@ const RECEIPT: u8 = 0;
 
 /// Whether RESTORE may take a key in parts. In a transaction or script it may not.
 pub(super) fn is_possible(txn: &Txn<'_>) -> bool {
-    txn.takes_steps() && txn.policy().level >= FormatLevel::FIVE
+    txn.takes_steps() && txn.policy().allows(Feature::Uploads)
 }
 
 /// Whether a synced key has no write after `latest`, and this many elements. A removal leaves no

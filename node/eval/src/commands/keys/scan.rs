@@ -18,7 +18,7 @@ use bytes::Bytes;
 use flotilla_model::keys;
 use flotilla_protocol::command::glob_matches;
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use std::io;
@@ -142,7 +142,8 @@ pub(crate) fn cursor_of(arg: &[u8]) -> Result<u64, Stop> {
 /// One step of SCAN in this group. The returned cursor may point into the next group.
 pub(crate) fn scan_command(txn: &Txn<'_>, args: &[Bytes]) -> CommandResult {
     let options = ScanOptions::read(args)?;
-    let (next, keys) = if options.cursor.position == 0 && txn.policy.level >= FormatLevel::TWO {
+    let (next, keys) = if options.cursor.position == 0 && txn.policy.allows(Feature::CommandsOf020)
+    {
         ordered_scan::step(txn, &options, cursor_of(&args[1])?)?
     } else {
         let page = scan(txn, &options)?;

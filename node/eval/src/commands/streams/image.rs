@@ -8,10 +8,11 @@ use super::rows::{self, Consumer, CounterShare, Group, Owned, Pending, Progress,
 use super::stream::{ALL, Entry, Stream};
 pub(crate) use super::trim::{BLOCK_BYTES, BLOCK_ENTRIES_MAX};
 use super::{carried, load};
-use crate::admission::require_level_2;
+use crate::admission::require;
 use crate::commands::shared::args::Stop;
 use crate::txn::{Key, Txn};
 use bytes::Bytes;
+use flotilla_topology::features::Feature;
 use std::collections::BTreeMap;
 use std::io;
 
@@ -157,7 +158,7 @@ impl StreamImage {
 
     /// Writes it to a key that was just emptied, and returns the key for the caller to save.
     pub(crate) fn write(&self, txn: &mut Txn<'_>, mut key: Key) -> Result<Key, Stop> {
-        require_level_2(txn.policy(), "a stream", true).map_err(Stop::Reply)?;
+        require(txn.policy(), Feature::ShippedCommands, "a stream").map_err(Stop::Reply)?;
         txn.claim(&mut key, flotilla_model::Type::Stream);
         let mut stream = Stream { key };
         stream.put_share(txn, self.totals)?;

@@ -7,7 +7,7 @@ use super::stream::{Entry, Stream};
 use crate::txn::{Key, Txn, corrupt};
 use bytes::Bytes;
 use flotilla_model::types::stream::{ID_BYTES, is_carried_progress};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 
 /// Whether commands can read this element as a counter share or a part of a consumer group.
@@ -34,8 +34,8 @@ pub(super) fn put(
     name: &Bytes,
     value: Bytes,
 ) -> io::Result<()> {
-    let can_carry =
-        txn.merges_at_level_4() || (!txn.is_synced() && txn.policy().level >= FormatLevel::FOUR);
+    let can_carry = txn.merges_with(Feature::SharedGroups)
+        || (!txn.is_synced() && txn.policy().level.has(Feature::SharedGroups));
     if is_carried_progress(name) && !can_carry {
         return Ok(());
     }

@@ -26,6 +26,7 @@ use crate::txn::{Txn, corrupt};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_model::{Type, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -38,7 +39,7 @@ const STEPPED_MAX: usize = if cfg!(test) { 500 } else { 100_000 };
 
 /// Whether a group that is used now becomes shared.
 pub(super) fn shares_groups(txn: &Txn<'_>) -> bool {
-    txn.merges_at_level_4() && !txn.policy().has_home
+    txn.merges_with(Feature::SharedGroups) && !txn.policy().has_home
 }
 
 /// The result of a search for entries to deliver.
@@ -106,7 +107,7 @@ fn first_start(
     group: &[u8],
     state: &Group,
 ) -> io::Result<Option<(Stamp, Progress)>> {
-    if !txn.merges_at_level_4() {
+    if !txn.merges_with(Feature::SharedGroups) {
         return Ok(None);
     }
     let carried = stream.get::<Progress>(txn, &carried::name(group))?;

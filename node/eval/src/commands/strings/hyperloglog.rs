@@ -12,6 +12,7 @@ use flotilla_model::Type;
 use flotilla_model::hyperloglog::{DENSE_BYTES, Layers, Sketch};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::features::Feature;
 
 /// Executes a HyperLogLog command.
 pub(crate) fn dispatch(txn: &mut Txn<'_>, command: &Command) -> CommandResult {
@@ -41,7 +42,7 @@ fn read(value: &[u8]) -> Result<Sketch, Stop> {
 
 /// The visible layers of a key, if a write keeps them.
 fn kept_layers(txn: &Txn<'_>, key: &Key) -> Option<Layers> {
-    if !txn.merges_at_level_4() || key.ty != Some(Type::String) {
+    if !txn.merges_with(Feature::MergeRulesOf040) || key.ty != Some(Type::String) {
         return None;
     }
     key.head.string.layers(key.floor)
@@ -50,7 +51,7 @@ fn kept_layers(txn: &Txn<'_>, key: &Key) -> Option<Layers> {
 /// Saves a key. `sketch` has all its members, except for those of its [`kept_layers`].
 fn write(txn: &mut Txn<'_>, mut key: Key, sketch: Sketch) {
     txn.claim(&mut key, Type::String);
-    if txn.merges_at_level_4() {
+    if txn.merges_with(Feature::MergeRulesOf040) {
         txn.add_to_layers(&mut key, sketch);
     } else {
         txn.write_string(&mut key, sketch.into_bytes());

@@ -22,7 +22,7 @@ use flotilla_eval::load::{self, Piece};
 use flotilla_eval::{EvalContext, StagedKey};
 use flotilla_model::Parts;
 use flotilla_model::view::{Rows, View};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 
 impl Leader {
@@ -32,7 +32,9 @@ impl Leader {
         at: EvalContext,
         step: &InPlaceStep,
     ) -> io::Result<Answer> {
-        if self.policy.level < FormatLevel::THREE || self.policy.shipped_level < FormatLevel::TWO {
+        if !self.policy.allows(Feature::RestoresInPlace)
+            || !self.policy.allows(Feature::ShippedCommands)
+        {
             return refused("this needs format level 3: upgrade every member first");
         } else if self.restore_lock {
             return refused("another restore has locked it: finish that one, or roll it back");

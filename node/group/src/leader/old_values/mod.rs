@@ -43,7 +43,7 @@ use flotilla_model::view::{Batch, Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -156,7 +156,7 @@ impl Leader {
         evaluate: impl FnOnce(&mut Txn<'_>, &MeteredRows<'_>) -> io::Result<T>,
     ) -> io::Result<Option<(T, bool)>> {
         // Below level 6, a node may use a transaction to wait for the unlock.
-        let may_read = !read.spec.is_write() && self.policy.level >= FormatLevel::SIX;
+        let may_read = !read.spec.is_write() && self.policy.allows(Feature::WaitingClaims);
         let Some(old) = self.large.old.of(read).filter(|_| may_read) else { return Ok(None) };
         let (snapshot, mut overlay) = (MeteredRows::new(&*old.snapshot), old.overlay());
         let txn = Txn::new(View::new(&snapshot, &mut overlay), at).with_policy(&self.policy);
@@ -182,7 +182,7 @@ impl Leader {
     fn old_value(&self, id: WriteId, keys: Vec<Bytes>) -> io::Result<Option<OldValue>> {
         let OldValues { take_snapshot, pins, .. } = &self.large.old;
         // An older node answers a large command before the unlock if the leader changes.
-        let may_pin = self.policy.level >= FormatLevel::FIVE && pins.len() < PINS_MAX;
+        let may_pin = self.policy.allows(Feature::Claims) && pins.len() < PINS_MAX;
         let Some(take_snapshot) = take_snapshot.as_ref().filter(|_| may_pin) else {
             return Ok(None);
         };
@@ -240,7 +240,7 @@ impl Leader {
             }
         }
         let is_announced = self.run.synced(&self.context, rows)?.is_on()
-            && self.policy.shipped_level >= FormatLevel::FIVE;
+            && self.policy.allows(Feature::RemoteOldValues);
         let marker = (marker::row(install.staged.id), marker::value(&before.keys));
         if let Some(pin) = self.pin(rows, clock, install, before)? {
             (pin.held, pin.expires_ms, pin.is_announced) = (held, expires_ms, is_announced);

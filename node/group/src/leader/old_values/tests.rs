@@ -12,6 +12,7 @@ use flotilla_eval::notify::parse_flags;
 use flotilla_model::entry::{RowOp, SequenceGuard};
 use flotilla_model::view::Overlay;
 use flotilla_model::{Effect, Type};
+use flotilla_topology::policy::FormatLevel;
 use std::time::Duration;
 use tokio::sync::oneshot;
 

@@ -16,8 +16,8 @@ use crate::sync::succession::Succession;
 use crate::sync::{cursor, incomplete};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::Origin;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use std::io;
@@ -48,7 +48,7 @@ impl Leader {
             && (is_alone || home != Some(own))
             && !awaits_position
             && set.fenced.is_empty()
-            && self.policy.shipped_level >= FormatLevel::FIVE
+            && self.policy.allows(Feature::LinkedSplits)
             && !import::any_open(&view)?)
     }
 

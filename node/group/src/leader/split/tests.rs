@@ -22,6 +22,7 @@ use flotilla_model::view::Row;
 use flotilla_model::{Type, keys};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::LogId;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::policy::{DiskLevel, Expiration};
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;

@@ -22,8 +22,8 @@ use flotilla_model::full_state::{RangeRows, Resume};
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Effect, Parts, VersionVector};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, LogId, Origin};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -101,7 +101,7 @@ pub(crate) fn evaluate(
             let earlier = cursor::read_view(&view)?;
             let holes = incomplete::Mark::read(&view)?.unwrap_or_default().holes;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
-            if proposer.policy.level >= FormatLevel::FIVE {
+            if proposer.policy.allows(Feature::DeferredWatermarks) {
                 reconcile::defer_watermarks(&mut view, &open)?;
             }
             incomplete::record_full_sync(&mut view, context, moment, &open.cut)?;
@@ -147,7 +147,7 @@ fn open(
     (wall_ms, id): (u64, u64),
     cut: &SyncSnapshotMeta,
 ) -> io::Result<StepResult> {
-    if cut.home.is_some() && proposer.policy.level < FormatLevel::TWO {
+    if cut.home.is_some() && !proposer.policy.level.has(Feature::Homes) {
         return refused(batch::HOME_NEEDS_LEVEL_2.to_owned());
     }
     let moment = Moment::new(proposer, proposer.clock_at(wall_ms));

@@ -9,8 +9,8 @@ use crate::sync::rollback_detection::{self, record::Record};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -47,8 +47,7 @@ fn needs_vetting(
     slots: SlotRange,
 ) -> io::Result<bool> {
     let cursors = cursor::read_view(view)?;
-    let is_checked =
-        moment.shipped_level >= FormatLevel::THREE && !flaws::has(Flaw::LostStateTrusted);
+    let is_checked = moment.allows(Feature::LostState) && !flaws::has(Flaw::LostStateTrusted);
     if !is_checked || cursors.contains_key(&source) {
         return Ok(false);
     }
@@ -130,7 +129,7 @@ fn vet(
     let (local, record) = (LocalRow::read(view)?, Record::read(view)?);
     let gaps = record.iter().flat_map(|record| &record.gaps);
     let mut untrusted = gaps.filter(|gap| gap.before > local.trusted_at);
-    let is_checked = moment.level >= FormatLevel::THREE && !flaws::has(Flaw::LostStateTrusted);
+    let is_checked = moment.level.has(Feature::LostState) && !flaws::has(Flaw::LostStateTrusted);
     // A peer that fenced the group before its first tick has no watermark by which to vet it.
     let is_unknown = known == Some(Hlc::ZERO)
         && ours.is_some_and(|ours| ours.discarded_ms < VETTED_MS)

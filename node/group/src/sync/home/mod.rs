@@ -62,6 +62,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
 use flotilla_topology::api::{CutOff, GroupHome, Home};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
@@ -83,6 +84,10 @@ pub(crate) struct Moment {
 impl Moment {
     pub(crate) fn new(proposer: &Proposer, now: Hlc) -> Moment {
         Moment { now, level: proposer.policy.level, shipped_level: proposer.policy.shipped_level }
+    }
+
+    pub(crate) fn allows(self, feature: Feature) -> bool {
+        feature.check(self.level, self.shipped_level).is_ok()
     }
 }
 
@@ -284,7 +289,7 @@ fn settle_inheriting(
             (local.cut_off_ms, local.trusted_at) = (0, moment.now);
         }
         let may_open = !is_incomplete && !local.is_cut_off() && peers.awaited(&local).is_empty();
-        if may_open && moment.level >= FormatLevel::FIVE {
+        if may_open && moment.level.has(Feature::Forwarding) {
             local.is_handed_over |= peers.confirms_home(row.statement.home.cluster, own.cluster);
         }
         if row.follow(may_open, &peers, own, moment.now.ms()) {
@@ -298,7 +303,7 @@ fn settle_inheriting(
         debug_assert!(!local.is_cut_off(), "rule 6: a group that has cut itself off is closed");
         debug_assert!(!is_incomplete, "rule 9: a group that has lost rows is closed");
     }
-    if local != known_local && moment.level >= FormatLevel::THREE {
+    if local != known_local && moment.level.has(Feature::LostState) {
         local.write(view);
     }
     if known.as_ref() != Some(&row) {
@@ -313,7 +318,7 @@ pub(crate) fn accept_loss(
     context: &GroupContext,
     moment: Moment,
 ) -> io::Result<()> {
-    if incomplete::Mark::read(view)?.is_some() && moment.level >= FormatLevel::SIX {
+    if incomplete::Mark::read(view)?.is_some() && moment.level.has(Feature::RefillTombstones) {
         LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
     }
     incomplete::clear(view);
@@ -347,7 +352,7 @@ pub(crate) fn stay_open(
 ) -> io::Result<()> {
     let may_stay = |row: &HomeRow| {
         let is_open = row.is_open(context.origin.incarnation);
-        is_open && row.cut_off.is_empty() && moment.level >= FormatLevel::FOUR
+        is_open && row.cut_off.is_empty() && moment.level.has(Feature::SparedNamespaces)
     };
     if let Some(row) = HomeRow::read(view)?.filter(may_stay) {
         HomeRow { open_in: row.open_in.max(Some(until)), ..row }.write(view);

@@ -19,8 +19,8 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::view::View;
 use flotilla_model::{Parts, keys};
 use flotilla_topology::api::Discard;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{Incarnation, LogId};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -39,11 +39,11 @@ pub(crate) fn begin(
     let Some(known) = HomeRow::read(view)? else { return Ok(()) };
     let mut row = HomeRow::new(known.statement, context.origin.incarnation);
     (row.discarded_ms, row.discarded_by) = (order.cut_off_ms, known.discarded_by);
-    if moment.level < FormatLevel::THREE || flaws::has(Flaw::FailbackDeletesFirst) {
+    if !moment.level.has(Feature::Rewinds) || flaws::has(Flaw::FailbackDeletesFirst) {
         delete_data(view, context)?;
         row.discarded_by = context.stamp(moment.now);
     }
-    if moment.level >= FormatLevel::THREE {
+    if moment.level.has(Feature::Rewinds) {
         let LocalRow { mut undone, guard, remembers_from, .. } = LocalRow::read(view)?;
         if undone.len() == GAPS_MAX {
             let oldest = undone.remove(0);
@@ -156,7 +156,7 @@ pub(super) fn accept(
     if let Some(undone) = local.undone.last_mut() {
         undone.after = undone.after.min(kept.hlc);
     }
-    if moment.level >= FormatLevel::SIX {
+    if moment.level.has(Feature::LostHistories) {
         let gaps = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
         let heard = cut.watermarks_of(context.origin.cluster);
         let lost = heard.filter(|it| gaps.iter().any(|gap| gap.contains(it.closed.hlc)));

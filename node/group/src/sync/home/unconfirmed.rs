@@ -7,15 +7,15 @@ use super::{HomeRow, LocalRow, Moment};
 use crate::messages::sync::AckedPosition;
 use flotilla_model::keys;
 use flotilla_model::view::View;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Hlc;
 use std::io;
 
 impl LocalRow {
     /// Call it when an open home closes.
     pub(super) fn note_closing(&mut self, moment: Moment) {
-        if self.guard.waits && moment.level >= FormatLevel::FIVE {
+        if self.guard.waits && moment.allows(Feature::UnconfirmedMarks) {
             self.closed_at = moment.now;
         }
     }

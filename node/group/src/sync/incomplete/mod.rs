@@ -36,8 +36,8 @@ use crate::sync::{cursor, incarnation};
 use flotilla_base::flaws;
 use flotilla_model::keys;
 use flotilla_model::view::View;
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use std::io;
@@ -203,7 +203,7 @@ pub(crate) fn note_fences(view: &mut View<'_>, moment: Moment, next: &LiveSet) -
     let live = LiveSet::read(view)?.unwrap_or_default().live;
     if live.intersection(&next.fenced).any(|peer| !mark.is_refilled_by(*peer))
         && !mark.holes.is_empty()
-        && moment.level >= FormatLevel::SIX
+        && moment.level.has(Feature::RefillTombstones)
     {
         Mark { owed: Default::default(), ..mark }.write(view);
         // The source of an open one no longer seems to lag, and would end its own doubt.

@@ -31,8 +31,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, LaterFlaw};
 use flotilla_model::view::View;
 use flotilla_model::{Effect, Parts, VersionVector, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::{BTreeMap, BTreeSet};
@@ -216,7 +216,7 @@ pub(super) fn note_loss(
     last: Stamp,
 ) -> io::Result<()> {
     let is_on =
-        moment.shipped_level >= FormatLevel::SIX && !flaws::has_later(LaterFlaw::RefillOnlyJoins);
+        moment.allows(Feature::RefillTombstones) && !flaws::has_later(LaterFlaw::RefillOnlyJoins);
     if is_on && !holes.is_empty() {
         let known = LostTombstones::read(view)?.unwrap_or_default();
         let mut row = LostTombstones { holes: union(&known.holes, holes), ..known };

@@ -36,8 +36,8 @@ use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, LaterFlaw};
 use flotilla_model::view::View;
 use flotilla_model::{Parts, Stability, keys};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -285,7 +285,7 @@ pub(crate) fn follow(
     merged: Option<Merged<'_>>,
 ) -> io::Result<()> {
     let (stored, mut row) = (LostHistories::stored(view)?, LostHistories::default());
-    if moment.level >= FormatLevel::SIX {
+    if moment.level.has(Feature::LostHistories) {
         row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
         let record = Record::read(view)?.filter(|_| !row.has_home);

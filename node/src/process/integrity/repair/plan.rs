@@ -15,6 +15,7 @@ use flotilla_raft::StateMachine;
 use flotilla_raft::log::salvage::{Continuation, DamagedLog, own_vote};
 use flotilla_raft::log::{Log, LogStore};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{LogId, Origin, ReplicaId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::{Slot, SlotRange};
@@ -271,7 +272,7 @@ pub fn next_step(plans: &[Plan<'_>], map: &ClusterMap) -> Option<&'static str> {
     let is_synced = |id| map.namespace(id).is_some_and(|info| info.spec.synced);
     let loses = plans.iter().any(|plan| is_synced(plan.group.namespace) && plan.loss().is_some());
     let level = map.peer_levels.values().copied().fold(map.level, FormatLevel::min);
-    (loses && !map.peers.is_empty()).then_some(match level >= FormatLevel::FIVE {
+    (loses && !map.peers.is_empty()).then_some(match level.has(Feature::IncompleteCopies) {
         true => {
             "after the repair, start the node and follow `flotilla status`: synced namespaces are \
              incomplete here until another region has refilled them"

@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::state::schedule::operations::Backlog;
 use crate::state::schedule::space::Space;
 use flotilla_topology::api::OperationKind;
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::features::Feature;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ pub(in crate::state) struct Shortage {
 impl State {
     /// Whether PD moves replicas for lack of space at the moment.
     fn frees_space(&self) -> bool {
-        self.balances() && self.durable.level() >= FormatLevel::FIVE
+        self.balances() && self.durable.level().has(Feature::FreeSpaceMoves)
     }
 
     /// The nodes that are short of space, by name.

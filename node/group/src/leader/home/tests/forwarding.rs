@@ -7,6 +7,7 @@ use crate::messages::transaction::Transaction;
 use crate::sync::{cursor, reconcile};
 use bytes::Bytes;
 use flotilla_protocol::command::Command;
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 
 fn forwarded(name: &str, body: &str) -> Command {
