@@ -5,7 +5,7 @@
 
 use crate::chunks::{self, Role, Version, base_row};
 use crate::element::expiry::ElementExpiry;
-use crate::element::yielding::{KEY_EXPIRY, TOMBSTONE};
+use crate::element::reserved::{KEY_EXPIRY, TOMBSTONE};
 use crate::element::{Element, KeptFieldExpiry};
 use crate::head::Head;
 use crate::keys::{self, RowKey};

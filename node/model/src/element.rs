@@ -9,6 +9,7 @@
 pub(crate) mod expiry;
 mod kept_expiry;
 mod layered;
+pub(crate) mod reserved;
 pub(crate) mod yielding;
 
 pub use kept_expiry::KeptFieldExpiry;
@@ -19,9 +20,10 @@ use crate::{Type, expiry_stamp};
 use bytes::Bytes;
 use expiry::ElementExpiry;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
+use flotilla_topology::ids::Origin;
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::Stamp;
+use reserved::{PERMANENT_REMOVAL, Part, is_reserved};
 use std::cmp::Ordering;
 
 /// A value with the timestamp of the command that wrote it. The greater register wins a merge.
@@ -97,7 +99,8 @@ pub struct Sum {
     pub sum: i128,
 }
 
-/// A counter total as an overwrite or removal saw it. Only later increments still count.
+/// A counter total as an overwrite or removal saw it. Only later increments still count. One of
+/// cluster 0 stores other state instead: see `reserved`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reset {
     /// The cluster and incarnation of the overwritten total.
@@ -108,14 +111,6 @@ pub struct Reset {
     pub sum: i128,
     /// The timestamp of the overwriting command.
     pub by: Stamp,
-}
-
-/// An origin that no cluster has. Its reset marks a [permanent removal](Element::remove_for_good).
-const PERMANENT_REMOVAL: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(0) };
-
-/// Whether it is one of the other origins that no cluster has. They need format level 4.
-fn is_reserved(origin: Origin) -> bool {
-    origin.cluster == PERMANENT_REMOVAL.cluster && origin != PERMANENT_REMOVAL
 }
 
 impl Sum {
@@ -233,9 +228,22 @@ impl Element {
     /// before it sees the pop. No key tombstone hides the removal, so arrival order does not
     /// matter.
     pub fn remove_for_good(&mut self, stamp: Stamp) {
-        let gone = Reset { slot: PERMANENT_REMOVAL, stamp, sum: 0, by: stamp };
-        self.put_reset(gone);
+        self.put_part(Part::PermanentRemoval(stamp));
         self.register = Some(Register::new(stamp, None));
+    }
+
+    /// Stores a part, in place of any earlier one of its origin.
+    pub(crate) fn put_part(&mut self, part: Part) {
+        self.put_reset(part.to_reset());
+    }
+
+    /// Rewrites the parts for which `change` has a replacement of the same origin.
+    fn change_parts(&mut self, change: impl Fn(Part) -> Option<Part>) {
+        for reset in &mut self.resets {
+            if let Some(changed) = Part::of(reset).and_then(&change) {
+                *reset = changed.to_reset();
+            }
+        }
     }
 
     /// The timestamp of the permanent removal, if any.

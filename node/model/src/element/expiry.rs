@@ -11,9 +11,7 @@
 //!
 //! Like a key's expiry, a passed register hides the value and totals that began before its time.
 //! Unlike it, it is overruled by a later write or removal that precedes its time. It is stored as
-//! the [`Reset`] of a reserved origin, with the command's timestamp in both places and the amount
-//! `low << 65 | at << 1 | passed`. From level 5, a [kept expiry](super::kept_expiry) may take its
-//! place.
+//! a [`Part`]. From level 5, a [kept expiry](super::kept_expiry) may take its place.
 //!
 //! * Each cluster marks it as passed on its own, within about a second, then updates the key's
 //!   count and publishes `hexpired`. A full sync may carry the mark, which advances the receiver's
@@ -42,18 +40,16 @@
 //! place of its expiry that outranks the tombstone. Neither wins against a concurrent write.
 
 use super::kept_expiry::KeptFieldExpiry;
+use super::reserved::Part;
 use super::{EXPIRY_MOVED, Element, Register, Reset};
 use crate::expiry_stamp;
 use crate::floor::Floor;
 use crate::stability::Stability;
 use flotilla_base::flaws::{self, Flaw};
-use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
 
 #[cfg(test)]
 mod tests;
-
-const ORIGIN: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(1) };
 
 /// The last change of a hash field's expiry. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,14 +70,9 @@ pub struct ElementExpiry {
 
 impl ElementExpiry {
     /// The expiry register that a reset stores, if it stores one.
+    #[inline]
     pub fn of(reset: &Reset) -> Option<ElementExpiry> {
-        (reset.slot == ORIGIN).then_some(ElementExpiry {
-            stamp: reset.stamp,
-            at: (reset.sum >> 1) as u64,
-            low: (reset.sum >> 65) as u64,
-            passed: reset.sum & 1 == 1,
-            written: reset.by,
-        })
+        if let Part::FieldExpiry(expiry) = Part::of(reset)? { Some(expiry) } else { None }
     }
 
     /// Whether a removal of the field wrote it, so that it yields to a kept expiry.
@@ -187,13 +178,16 @@ impl Element {
 
     /// Marks the expiry register as passed if its time is at most `ms`.
     pub fn pass_expiry(&mut self, ms: u64) {
-        for reset in &mut self.resets {
-            let kept = || KeptFieldExpiry::of(reset).map(|kept| kept.at);
-            let at = ElementExpiry::of(reset).map(|expiry| expiry.at).or_else(kept);
-            if at.is_some_and(|at| (1..=ms).contains(&at)) {
-                reset.sum |= 1;
+        let is_due = |at: u64| (1..=ms).contains(&at);
+        self.change_parts(|part| match part {
+            Part::FieldExpiry(it) if is_due(it.at) => {
+                Some(Part::FieldExpiry(ElementExpiry { passed: true, ..it }))
             }
-        }
+            Part::KeptFieldExpiry(it) if is_due(it.at) => {
+                Some(Part::KeptFieldExpiry(KeptFieldExpiry { passed: true, ..it }))
+            }
+            _ => None,
+        });
     }
 
     /// When the stored value and each stored total began, hidden or not.
@@ -213,14 +207,16 @@ impl Element {
         let expired = self.register.as_ref().filter(|register| register.is_expired());
         let gone_ms = expired.map_or(0, |register| register.expires_ms).max(forgotten_ms);
         let low = kept.fold(gone_ms, u64::min).max(hidden).min(stamp.hlc.ms());
-        let sum = (i128::from(low) << 65) | (i128::from(at) << 1);
-        self.put_reset(Reset { slot: ORIGIN, stamp, sum, by: stamp });
+        let expiry = ElementExpiry { stamp, at, low, passed: false, written: stamp };
+        self.put_part(Part::FieldExpiry(expiry));
         self.cancel_kept_expiries(stamp);
     }
 
     /// Marks the expiry register, which has just been set to 0, as that of a removal.
     pub fn mark_expiry_of_removal(&mut self) {
-        self.resets.iter_mut().filter(|reset| reset.slot == ORIGIN).for_each(|it| it.sum |= 1);
+        if let Some(expiry) = self.expiry() {
+            self.put_part(Part::FieldExpiry(ElementExpiry { passed: true, ..expiry }));
+        }
     }
 
     /// Keeps a field that is created again from getting a kept expiry in flight, after a removal or
@@ -237,7 +233,8 @@ impl Element {
             None => deleted.map(|stamp| (stamp, 0)),
         };
         if let Some((stamp, low)) = voided {
-            self.put_reset(Reset { slot: ORIGIN, stamp, sum: i128::from(low) << 65, by });
+            let expiry = ElementExpiry { stamp, at: 0, low, passed: false, written: by };
+            self.put_part(Part::FieldExpiry(expiry));
         }
         voided.is_some()
     }

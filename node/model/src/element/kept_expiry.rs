@@ -9,23 +9,15 @@
 //! From level 6, a command that sets the expiry of a counter keeps that expiry too, because the
 //! increments before it survive a removal that had not seen them.
 //!
-//! It is stored as the [`Reset`] of a reserved origin, whose amount is `at << 1 | passed`.
+//! It is stored as a [`Part`].
 //!
 //! Creating the field again keeps out all kept expiries.
 
 use super::expiry::ElementExpiry;
+use super::reserved::Part;
 use super::{Element, Reset};
 use crate::floor::Floor;
-use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
-
-/// The reserved origin of a cluster's kept expiry has this incarnation, plus the cluster's id.
-const FIRST_INCARNATION: u32 = 256;
-
-fn origin_of(write: Stamp) -> Origin {
-    let incarnation = Incarnation(FIRST_INCARNATION + u32::from(write.cluster.0));
-    Origin { cluster: ClusterId(0), incarnation }
-}
 
 /// The expiry that a write to a hash field saw. Times are in milliseconds since 1970.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,9 +37,7 @@ impl KeptFieldExpiry {
     /// The kept expiry that a reset stores, if it stores one.
     #[inline]
     pub fn of(reset: &Reset) -> Option<KeptFieldExpiry> {
-        let Reset { slot, stamp, sum, by: since } = *reset;
-        let (at, passed) = ((sum >> 1) as u64, sum & 1 == 1);
-        (slot == origin_of(stamp)).then_some(KeptFieldExpiry { stamp, since, at, passed })
+        if let Part::KeptFieldExpiry(kept) = Part::of(reset)? { Some(kept) } else { None }
     }
 
     /// It in the place of an expiry register, which every overwrite after `since` overrules.
@@ -76,12 +66,8 @@ impl Element {
         let deadline = self.deadline(floor, stamp.hlc.ms());
         let is_deadline = self.expiry_after(floor, stamp.hlc.ms()) == Some(deadline);
         let Some(seen) = self.standing_expiry(floor).filter(|_| is_deadline) else { return false };
-        self.put_reset(Reset {
-            slot: origin_of(stamp),
-            stamp,
-            sum: i128::from(seen.at) << 1,
-            by: seen.stamp,
-        });
+        let kept = KeptFieldExpiry { stamp, since: seen.stamp, at: seen.at, passed: false };
+        self.put_part(Part::KeptFieldExpiry(kept));
         true
     }
 
@@ -99,10 +85,12 @@ impl Element {
 
     /// Cancels the kept expiries. That of a write which was not seen still wins against this.
     pub(super) fn cancel_kept_expiries(&mut self, by: Stamp) {
-        for reset in &mut self.resets {
-            if KeptFieldExpiry::of(reset).is_some_and(|kept| kept.at != 0) {
-                (reset.sum, reset.by) = (0, by.max(reset.stamp));
+        self.change_parts(|part| match part {
+            Part::KeptFieldExpiry(KeptFieldExpiry { stamp, at: 1.., .. }) => {
+                let since = by.max(stamp);
+                Some(Part::KeptFieldExpiry(KeptFieldExpiry { stamp, since, at: 0, passed: false }))
             }
-        }
+            _ => None,
+        });
     }
 }

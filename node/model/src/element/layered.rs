@@ -8,14 +8,11 @@
 //! the value, and the plain register becomes a layer too if it holds a sketch. Counter totals are
 //! ignored while a layer is visible, as with any value that is not a number.
 
-use super::{Element, Register, Reset};
+use super::reserved::{LAYERS, Part};
+use super::{Element, Register};
 use crate::floor::Floor;
 use crate::hyperloglog::{Layers, Sketch};
-use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::Stamp;
-
-/// An origin that no cluster has. Its reset says that the register holds layers.
-const LAYERS: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(16) };
 
 /// A longer sketch may be stored in chunks.
 const INLINE_BYTES: usize = 32 << 10;
@@ -23,10 +20,6 @@ const INLINE_BYTES: usize = 32 << 10;
 const SUMMARY_BYTES: usize = 44;
 /// ...which has the highest byte of the string's length, 0 or 1, at this offset.
 const SUMMARY_LENGTH_AT: usize = 32;
-
-fn mark(stamp: Stamp) -> Reset {
-    Reset { slot: LAYERS, stamp, sum: 0, by: stamp }
-}
 
 /// The sketch in a plain register. One cluster may hold a large string whole and another its
 /// summary, and both must join alike, so neither counts.
@@ -77,7 +70,7 @@ impl Element {
     #[inline]
     pub(crate) fn has_valid_layers(&self) -> bool {
         let Some(found) = self.resets.iter().find(|it| it.slot == LAYERS) else { return true };
-        *found == mark(found.stamp)
+        *found == Part::Layers(found.stamp).to_reset()
             && self
                 .register
                 .as_ref()
@@ -134,7 +127,7 @@ impl Element {
         self.clear_register();
         if let Some(stamp) = layers.last_addition() {
             self.register = Some(Register::new(stamp, Some(layers.encode())));
-            self.put_reset(mark(stamp));
+            self.put_part(Part::Layers(stamp));
         }
     }
 

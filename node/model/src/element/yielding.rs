@@ -1,19 +1,13 @@
 //! How the element of a string stores a [`YieldingTombstone`] and a [`KeptExpiry`], and which counter
 //! totals such a tombstone spares. Both need format level 5.
 //!
-//! They are parts of the key, whatever its type, and only `head::unseen_writes` joins them. They are
-//! stored here, as the resets of reserved origins, because the fields of `Head` are public API.
+//! They are [parts](Part) of the key, whatever its type, and only `head::unseen_writes` joins them.
+//! They are stored here because the fields of `Head` are public API.
 
-use super::{Element, Reset, Sum, is_reserved};
+use super::reserved::{KEY_EXPIRY, PERMANENT_REMOVAL, Part, TOMBSTONE, is_reserved};
+use super::{Element, Reset, Sum};
 use crate::floor::Floor;
-use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
-use flotilla_topology::stamp::{Hlc, Stamp};
-
-/// Its reset has the tombstone's timestamp, and `write_without_expiry` or that timestamp again. The
-/// amount has the firm tombstone: `hlc << 10 | cluster << 2 | inclusive << 1 | has_that_write`.
-pub(crate) const TOMBSTONE: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(2) };
-/// Its reset has the write's timestamp twice, and the expiry time.
-pub(crate) const KEY_EXPIRY: Origin = Origin { cluster: ClusterId(0), incarnation: Incarnation(3) };
+use flotilla_topology::stamp::Stamp;
 
 /// A key tombstone that yields to later writes which had not seen it: a string's counter totals
 /// that went on count again, and the key keeps the expiry that those writes saw.
@@ -41,19 +35,7 @@ pub struct KeptExpiry {
 
 impl YieldingTombstone {
     pub(crate) fn of(reset: &Reset) -> Option<YieldingTombstone> {
-        let Reset { slot: TOMBSTONE, stamp, sum, by } = *reset else { return None };
-        let firm = Stamp { hlc: Hlc((sum >> 10) as u64), cluster: ClusterId((sum >> 2) as u8) };
-        let firm = Floor { stamp: firm, inclusive: sum & 2 != 0 };
-        Some(YieldingTombstone { stamp, write_without_expiry: (sum & 1 != 0).then_some(by), firm })
-    }
-
-    pub(crate) fn stored(self) -> Reset {
-        let YieldingTombstone { stamp, write_without_expiry, firm } = self;
-        let sum = (i128::from(firm.stamp.hlc.0) << 10)
-            | (i128::from(firm.stamp.cluster.0) << 2)
-            | (i128::from(firm.inclusive) << 1)
-            | i128::from(write_without_expiry.is_some());
-        Reset { slot: TOMBSTONE, stamp, sum, by: write_without_expiry.unwrap_or(stamp) }
+        if let Part::Tombstone(it) = Part::of(reset)? { Some(it) } else { None }
     }
 
     pub(crate) fn floor(self) -> Floor {
@@ -63,12 +45,7 @@ impl YieldingTombstone {
 
 impl KeptExpiry {
     pub(crate) fn of(reset: &Reset) -> Option<KeptExpiry> {
-        let kept = KeptExpiry { stamp: reset.stamp, at: reset.sum as u64 };
-        (reset.slot == KEY_EXPIRY).then_some(kept)
-    }
-
-    pub(crate) fn stored(self) -> Reset {
-        Reset { slot: KEY_EXPIRY, stamp: self.stamp, sum: self.at.into(), by: self.stamp }
+        if let Part::KeyExpiry(kept) = Part::of(reset)? { Some(kept) } else { None }
     }
 }
 
@@ -109,7 +86,7 @@ impl Element {
 
     /// Whether a reset records a cluster's total.
     pub(crate) fn is_of_total(reset: &Reset) -> bool {
-        !is_reserved(reset.slot) && reset.slot != super::PERMANENT_REMOVAL
+        !is_reserved(reset.slot) && reset.slot != PERMANENT_REMOVAL
     }
 
     /// Whether it is empty but for the parts of the key.

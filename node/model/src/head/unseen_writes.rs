@@ -20,7 +20,8 @@
 //! that expiry. Each of these registers takes 20 to 30 bytes.
 
 use super::{Expiry, Head};
-use crate::element::yielding::{KEY_EXPIRY, KeptExpiry, TOMBSTONE, YieldingTombstone, is_of_key};
+use crate::element::reserved::{KEY_EXPIRY, Part, TOMBSTONE};
+use crate::element::yielding::{KeptExpiry, YieldingTombstone, is_of_key};
 use crate::floor::Floor;
 use flotilla_topology::stamp::Stamp;
 use std::cmp::Reverse;
@@ -88,14 +89,14 @@ impl Head {
     pub(super) fn put_registers(&mut self, Registers { yielding, kept }: Registers) {
         let yielding = yielding.filter(|it| it.floor() > self.floor);
         if let Some(it) = yielding {
-            self.string.put_reset(YieldingTombstone { firm: self.floor, ..it }.stored());
+            self.string.put_part(Part::Tombstone(YieldingTombstone { firm: self.floor, ..it }));
             self.floor = it.floor();
         }
         let is_replaced = |it: &KeptExpiry| self.expiry.is_some_and(|set| set.stamp >= it.stamp);
         let Some(kept) = kept.filter(|it| !self.floor.hides(it.stamp) && !is_replaced(it)) else {
             return;
         };
-        self.string.put_reset(kept.stored());
+        self.string.put_part(Part::KeyExpiry(kept));
         if let Some(ty) = self.ty()
             && self.expiry.is_none_or(|set| self.floor.hides(set.stamp))
             && yielding
@@ -181,7 +182,8 @@ impl Head {
                 self.string.sums.retain(|sum| !it.floor().hides(sum.stamp));
             }
             if stable(it.firm.stamp) {
-                self.string.put_reset(YieldingTombstone { firm: Floor::NONE, ..it }.stored());
+                self.string
+                    .put_part(Part::Tombstone(YieldingTombstone { firm: Floor::NONE, ..it }));
             }
         }
         if self.expiry.is_none() && self.kept_expiry().is_some_and(|it| stable(it.stamp)) {

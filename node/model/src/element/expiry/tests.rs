@@ -1,6 +1,7 @@
 use super::*;
 use crate::row::{decode_element, encode_element};
 use crate::tests::{elements, stamp, stamps};
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use proptest::prelude::*;
 

@@ -4,6 +4,7 @@ use crate::hyperloglog::LAYERS_MAX;
 use crate::tests::{stamp, stamps};
 use crate::{Head, decode_element, decode_head, encode_element, encode_head};
 use bytes::Bytes;
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
 use proptest::collection::vec;
 use proptest::prelude::*;
