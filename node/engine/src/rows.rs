@@ -293,11 +293,13 @@ mod tests {
         let key =
             |n: u16| keys::element(slot, b"hash", flotilla_model::Type::Hash, &n.to_be_bytes());
         // These writes bypass the row cache.
-        let mut batch = rocksdb::WriteBatch::default();
-        for n in 0..ROWS {
-            batch.put_cf(engine.data(), tablet.key(&key(n)), [n as u8; 200]);
-        }
-        engine.write(batch).unwrap();
+        engine
+            .write(|batch| {
+                for n in 0..ROWS {
+                    batch.put_cf(engine.data(), tablet.key(&key(n)), [n as u8; 200]);
+                }
+            })
+            .unwrap();
         engine.flush().unwrap();
         let usage = || engine.property("rocksdb.block-cache-usage");
         let count = |rows: &dyn Rows| rows.scan(key(0)..key(ROWS), false).flatten().count();

@@ -22,7 +22,7 @@ use flotilla_model::entry::{ENTRY_BYTES_MAX, SequenceGuard};
 use flotilla_raft::{Applied, CHUNK_BYTES_MAX, SnapshotSink, SnapshotSource};
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use flotilla_topology::stamp::{Hlc, Stamp};
-use rocksdb::{ReadOptions, Snapshot, WriteBatch};
+use rocksdb::{ReadOptions, Snapshot};
 use std::io;
 use std::sync::Arc;
 
@@ -248,9 +248,7 @@ impl SnapshotSink for TabletSink {
             clock,
             own,
         };
-        let mut batch = WriteBatch::default();
-        self.engine.put_group(&mut batch, self.group, &meta);
-        self.engine.write(batch)?;
+        self.engine.write(|batch| self.engine.put_group(batch, self.group, &meta))?;
         self.engine.flush()?;
         Ok(())
     }

@@ -157,10 +157,12 @@ fn a_store_flushes_again_after_a_compaction_that_does_not_fit() {
     let disk = SmallDisk::mount(&temp.path().join("disk"), 256 << 20).unwrap();
     let engine = Engine::open(disk.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
     let add_file = |engine: &Engine, key: u8| {
-        let mut batch = rocksdb::WriteBatch::default();
-        batch.put_cf(engine.data(), [], "makes the files overlap");
-        batch.put_cf(engine.data(), [key], noise(1 << 20));
-        engine.write(batch).unwrap();
+        engine
+            .write(|batch| {
+                batch.put_cf(engine.data(), [], "makes the files overlap");
+                batch.put_cf(engine.data(), [key], noise(1 << 20));
+            })
+            .unwrap();
         engine.flush().unwrap();
     };
     engine.wait_for_space(true);

@@ -36,9 +36,9 @@ fn write(engine: &Arc<Engine>, tablet: TabletId, rng: &mut StdRng) {
     let (key, meta) = (keys::head(slot, &name), GroupMeta::new(tablet, ReplicaId(1)));
     match rng.random_range(0..200_u32) {
         0 => {
-            let mut batch = rocksdb::WriteBatch::default();
-            batch.put_cf(engine.data(), tablet.key(&key), b"");
-            engine.write_ranges(tablet, batch).unwrap();
+            engine
+                .write_ranges(tablet, |batch| batch.put_cf(engine.data(), tablet.key(&key), b""))
+                .unwrap();
         }
         choice @ 1..20 => {
             let range = RowOp::DeleteRange { from: keys::head(Slot(0), b""), to: key.clone() };

@@ -68,11 +68,15 @@ impl Engine {
     }
 
     /// Writes a batch with range deletes, after all earlier writes to the tablet.
-    pub fn write_ranges(&self, tablet: TabletId, batch: WriteBatch) -> Result<(), EngineError> {
+    pub fn write_ranges(
+        &self,
+        tablet: TabletId,
+        fill: impl Fn(&mut WriteBatch),
+    ) -> Result<(), EngineError> {
         self.settle(tablet, Kinds::ALL)?;
         let store = || {
             self.names.forget(tablet);
-            self.write(batch)
+            self.write(fill)
         };
         self.write_behind.bypass(tablet, || self.rows.write_ranges(store))
     }
@@ -86,30 +90,34 @@ impl Engine {
         ops: Vec<RowOp>,
     ) -> Result<(), EngineError> {
         let (tablet, data) = (meta.tablet, self.data());
-        let (mut batch, mut changes, mut ranges) = (WriteBatch::default(), Vec::new(), Vec::new());
+        // For each range, `places` has the number of changes before it.
+        let (mut changes, mut ranges, mut places) = (Vec::new(), Vec::new(), Vec::new());
         let deletes_kind =
             ops.iter().any(|op| matches!(op, RowOp::DeleteRange { from, .. } if from.len() == 1));
         for op in ops {
             match op {
-                RowOp::Put { key, value, .. } => {
-                    let key = tablet.key(&key);
-                    batch.put_cf(data, &key, &value);
-                    changes.push((key, Some(value)));
-                }
-                RowOp::Delete { key } => {
-                    let key = tablet.key(&key);
-                    batch.delete_cf(data, &key);
-                    changes.push((key, None));
-                }
+                RowOp::Put { key, value, .. } => changes.push((tablet.key(&key), Some(value))),
+                RowOp::Delete { key } => changes.push((tablet.key(&key), None)),
                 RowOp::DeleteRange { from, to } => {
-                    let range = tablet.key(&from)..tablet.key(&to);
-                    self.delete_range(&mut batch, &range);
-                    ranges.push(range);
+                    ranges.push(tablet.key(&from)..tablet.key(&to));
+                    places.push(changes.len());
                 }
                 RowOp::Message(_) => {}
             }
         }
-        self.put_group(&mut batch, group, meta);
+        let fill = |batch: &mut WriteBatch| {
+            let mut deletes = places.iter().zip(&ranges).peekable();
+            for place in 0..=changes.len() {
+                while let Some((_, range)) = deletes.next_if(|(at, _)| **at == place) {
+                    self.delete_range(batch, range);
+                }
+                match changes.get(place) {
+                    Some((key, Some(value))) => batch.put_cf(data, key, value),
+                    Some((key, None)) => batch.delete_cf(data, key),
+                    None => self.put_group(batch, group, meta),
+                }
+            }
+        };
         self.settle(tablet, Kinds::ALL)?;
         let rows: Vec<Written> =
             changes.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
@@ -120,7 +128,7 @@ impl Engine {
         }
         let store = || {
             self.names.record(tablet, &changes);
-            self.write(batch)
+            self.write(fill)
         };
         let write = || self.rows.write_with_ranges(&changes, &ranges, store);
         self.write_behind.bypass(tablet, write)?;

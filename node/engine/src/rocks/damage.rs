@@ -103,7 +103,6 @@ pub(super) mod tests {
     use flotilla_model::keys;
     use flotilla_topology::ids::{GroupId, ReplicaId};
     use flotilla_topology::slot::Slot;
-    use rocksdb::WriteBatch;
     use std::path::{Path, PathBuf};
     use std::sync::Arc;
 
@@ -151,9 +150,15 @@ pub(super) mod tests {
                 // Overlapping files, so that a compaction reads them all.
                 let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
                 while engine.damage().is_none() && std::time::Instant::now() < deadline {
-                    let mut batch = WriteBatch::default();
-                    batch.put_cf(engine.data(), tablet.key(&keys::head(Slot(5), b"key")), b"");
-                    let _ = engine.write(batch).and_then(|()| engine.flush());
+                    let _ = engine
+                        .write(|batch| {
+                            batch.put_cf(
+                                engine.data(),
+                                tablet.key(&keys::head(Slot(5), b"key")),
+                                b"",
+                            )
+                        })
+                        .and_then(|()| engine.flush());
                 }
             },
         ];

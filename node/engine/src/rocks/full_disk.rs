@@ -126,9 +126,7 @@ mod tests {
         for (free_bytes, is_full) in [(1 << 20, true), (100, false)] {
             engine.pause_compactions().unwrap();
             for _ in 0..20 {
-                let mut batch = WriteBatch::default();
-                batch.put_cf(engine.data(), b"row", b"value");
-                engine.write(batch).unwrap();
+                engine.write(|batch| batch.put_cf(engine.data(), b"row", b"value")).unwrap();
                 engine.flush().unwrap();
             }
             engine.reclaim(DiskSpace { free_bytes: 100, is_full: true }, Instant::now()).unwrap();

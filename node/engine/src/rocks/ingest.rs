@@ -182,7 +182,6 @@ mod tests {
     use flotilla_model::keys;
     use flotilla_topology::ids::{GroupId, ReplicaId};
     use flotilla_topology::slot::{Slot, SlotRange};
-    use rocksdb::WriteBatch;
 
     const ROWS: u16 = 500;
 
@@ -254,11 +253,14 @@ mod tests {
         let engine = open(dir.path());
         let mut writer = filled(&engine);
         writer.ingest().unwrap();
-        let (tablet, mut batch) = (writer.tablet, WriteBatch::default());
-        engine.put_group(&mut batch, GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)));
-        batch.put_cf(engine.data(), tablet.key(&key(1)), b"newer");
-        batch.delete_cf(engine.data(), tablet.key(&key(2)));
-        engine.write(batch).unwrap();
+        let tablet = writer.tablet;
+        engine
+            .write(|batch| {
+                engine.put_group(batch, GroupId(1), &GroupMeta::new(tablet, ReplicaId(1)));
+                batch.put_cf(engine.data(), tablet.key(&key(1)), b"newer");
+                batch.delete_cf(engine.data(), tablet.key(&key(2)));
+            })
+            .unwrap();
         engine.flush().unwrap();
         drop((writer, engine));
         flip_middle(&dir.path().join("CURRENT"));

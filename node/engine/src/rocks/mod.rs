@@ -220,9 +220,7 @@ impl Engine {
     /// counter, `first_free_tablet` finds the rows.
     pub fn new_tablet(&self) -> Result<TabletId, EngineError> {
         let mut next = self.next_tablet.lock();
-        let mut batch = WriteBatch::default();
-        batch.put_cf(self.meta(), NEXT_TABLET, (*next + 1).to_be_bytes());
-        self.write(batch)?;
+        self.write(|batch| batch.put_cf(self.meta(), NEXT_TABLET, (*next + 1).to_be_bytes()))?;
         *next += 1;
         Ok(TabletId(*next - 1))
     }
@@ -231,9 +229,8 @@ impl Engine {
     pub fn drop_tablet(&self, tablet: TabletId) -> Result<(), EngineError> {
         self.seal(tablet)?;
         let (from, to) = tablet.bounds();
-        let mut batch = WriteBatch::default();
-        self.delete_range(&mut batch, &(from..to));
-        self.write(batch)?;
+        let range = from..to;
+        self.write(|batch| self.delete_range(batch, &range))?;
         self.names.forget(tablet);
         self.account_drop(tablet);
         Ok(())
@@ -282,9 +279,7 @@ impl Engine {
     /// Deletes a group's metadata and rows.
     pub fn drop_group(&self, group: GroupId, tablet: TabletId) -> Result<(), EngineError> {
         self.seal(tablet)?;
-        let mut batch = WriteBatch::default();
-        batch.delete_cf(self.meta(), group.0.to_be_bytes());
-        self.write(batch)?;
+        self.write(|batch| batch.delete_cf(self.meta(), group.0.to_be_bytes()))?;
         self.flush()?;
         self.drop_tablet(tablet)
     }
@@ -292,12 +287,19 @@ impl Engine {
     /// Writes a batch directly to RocksDB, for rows without concurrent readers: those of `meta`, or
     /// of a new or dropped tablet. A small batch is written inline. A large one, or one that meets
     /// a write stall, lets the runtime's other tasks run meanwhile (`threads::may_block`).
-    pub fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
-        self.with_space(|| self.write_once(|| WriteBatch::from_data(batch.data())))
+    ///
+    /// `fill` runs again after a write stall or a full disk: the `rocksdb` crate consumes a batch
+    /// even if it is refused.
+    pub fn write(&self, fill: impl Fn(&mut WriteBatch)) -> Result<(), EngineError> {
+        let build = || {
+            let mut batch = WriteBatch::default();
+            fill(&mut batch);
+            batch
+        };
+        self.with_space(|| self.write_once(build))
     }
 
-    /// As [`Engine::write`], but fails on a full disk. The `rocksdb` crate consumes a batch even if
-    /// it is refused, so it is built again after a write stall.
+    /// As [`Engine::write`], but fails on a full disk.
     fn write_once(&self, build: impl Fn() -> WriteBatch) -> Result<(), EngineError> {
         let batch = build();
         let mut options = WriteOptions::default();
@@ -558,9 +560,7 @@ mod tests {
         let mut meta = GroupMeta::new(engine.new_tablet().unwrap(), ReplicaId(1));
         let mut write = |index| {
             meta.applied = LogId { term: 1, index };
-            let mut batch = WriteBatch::default();
-            engine.put_group(&mut batch, group, &meta);
-            engine.write(batch).unwrap();
+            engine.write(|batch| engine.put_group(batch, group, &meta)).unwrap();
         };
         let on_disk = || engine.group_on_disk(group).unwrap().map(|meta| meta.applied.index);
         write(5);
@@ -596,9 +596,7 @@ mod tests {
         assert_eq!(all.len(), 800);
         // Earlier versions could leave a tablet above the stored next number.
         let last = TabletId(900);
-        let mut batch = WriteBatch::default();
-        batch.put_cf(engine.data(), last.key(b"row"), b"value");
-        engine.write(batch).unwrap();
+        engine.write(|batch| batch.put_cf(engine.data(), last.key(b"row"), b"value")).unwrap();
         engine.flush().unwrap();
         drop(engine);
         let engine = Engine::open(dir.path(), &config).unwrap();

@@ -81,7 +81,6 @@ impl Engine {
 mod tests {
     use super::*;
     use crate::tuning::EngineConfig;
-    use rocksdb::WriteBatch;
 
     #[test]
     fn writes_wait_sooner_while_the_disk_is_scarce() {
@@ -113,9 +112,7 @@ mod tests {
         assert_eq!(fitted(u64::MAX).unwrap(), small);
         let noise: Vec<u8> = (0..1 << 20).map(|_| rand::random()).collect();
         for row in 0..129_u32 {
-            let mut batch = WriteBatch::default();
-            batch.put_cf(engine.data(), row.to_be_bytes(), &noise);
-            engine.write(batch).unwrap();
+            engine.write(|batch| batch.put_cf(engine.data(), row.to_be_bytes(), &noise)).unwrap();
         }
         engine.flush().unwrap();
         assert!(fitted(u64::MAX).unwrap().abs_diff(large) <= 1);
@@ -130,9 +127,12 @@ mod tests {
         let files = || engine.property("rocksdb.num-files-at-level0");
         let running = || engine.property("rocksdb.num-running-compactions");
         while running() == 0 {
-            let mut batch = WriteBatch::default();
-            (0..20_000_u32).for_each(|row| batch.put_cf(engine.data(), row.to_be_bytes(), b""));
-            engine.write(batch).unwrap();
+            engine
+                .write(|batch| {
+                    (0..20_000_u32)
+                        .for_each(|row| batch.put_cf(engine.data(), row.to_be_bytes(), b""))
+                })
+                .unwrap();
             engine.flush().unwrap();
         }
         let before = files();
@@ -147,9 +147,7 @@ mod tests {
         engine.db.set_options_cf(engine.data(), &[("disable_auto_compactions", "true")]).unwrap();
         let add_files = |files| {
             for _ in 0..files {
-                let mut batch = WriteBatch::default();
-                batch.put_cf(engine.data(), b"row", b"value");
-                engine.write(batch).unwrap();
+                engine.write(|batch| batch.put_cf(engine.data(), b"row", b"value")).unwrap();
                 engine.flush().unwrap();
             }
             engine.pressure()

@@ -64,8 +64,9 @@ mod tests {
             assert_eq!(rows.scan(list(name), reverse).flatten().count(), 3);
             steps() - before
         };
-        let (mut plain, range) = (WriteBatch::default(), meta.tablet.range(&list(b"b")));
-        plain.delete_range_cf(engine.data(), range.start, range.end);
+        let range = meta.tablet.range(&list(b"b"));
+        let plain =
+            |batch: &mut WriteBatch| batch.delete_range_cf(engine.data(), &range.start, &range.end);
         engine.write_ranges(meta.tablet, plain).unwrap();
         assert!(steps_in(b"c", true) > 20_000, "RocksDB no longer needs the point tombstone");
         let Range { start: from, end: to } = list(b"b");

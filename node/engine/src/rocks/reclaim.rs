@@ -30,7 +30,7 @@ use expired::{Expired, merged};
 use flotilla_base::threads::may_block;
 use flotilla_model::keys::{ORDER, collection_prefix};
 use parking_lot::Mutex;
-use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions, WriteBatch};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, ReadOptions};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -281,11 +281,9 @@ impl Engine {
         if records == accounts.stored {
             return Ok(());
         }
-        let mut batch = WriteBatch::default();
-        batch.put_cf(self.meta(), LEDGER, &records);
-        accounts.stored = records;
+        accounts.stored.clone_from(&records);
         drop(accounts);
-        self.write(batch)
+        self.write(|batch| batch.put_cf(self.meta(), LEDGER, &records))
     }
 }
 
@@ -459,13 +457,12 @@ impl Engine {
         // After a crash, no group may point to a tablet that lacks files.
         self.flush()?;
         for (tablet, _) in due {
-            let (prefix, mut batch) = (tablet.key(&[]), WriteBatch::default());
+            let prefix = tablet.key(&[]);
             let range = range_of(&prefix);
             let before = self.size_of(&range);
             self.db.delete_file_in_range_cf(self.data(), &range.start, &range.end)?;
             // The first range tombstone may have been in one of those files.
-            batch.delete_range_cf(self.data(), &range.start, &range.end);
-            self.write(batch)?;
+            self.write(|batch| batch.delete_range_cf(self.data(), &range.start, &range.end))?;
             let left = self.size_of(&range);
             self.reclaimer
                 .reclaimed_bytes

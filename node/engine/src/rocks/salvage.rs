@@ -12,7 +12,6 @@ use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use rocksdb::{
     BottommostLevelCompaction, CompactOptions, DB, IngestExternalFileOptions, Options, ReadOptions,
-    WriteBatch,
 };
 use std::collections::BTreeSet;
 use std::io;
@@ -98,16 +97,26 @@ impl DamagedStore {
         slots: SlotRange,
         engine: &Engine,
     ) -> Result<Unreadable, EngineError> {
-        let (tablet, mut batch) = (engine.new_tablet()?, WriteBatch::default());
+        let (tablet, mut rows, mut bytes) = (engine.new_tablet()?, Vec::new(), 0);
+        let store = |rows: &[(Vec<u8>, Vec<u8>)]| {
+            engine.write(|batch| {
+                for (key, value) in rows {
+                    batch.put_cf(engine.data(), tablet.key(key), value);
+                }
+            })
+        };
         let unreadable = self.scan(meta.tablet, slots, &mut |key, value| {
-            batch.put_cf(engine.data(), tablet.key(key), value);
-            match batch.size_in_bytes() < COPY_BATCH_BYTES {
-                true => Ok(()),
-                false => engine.write(std::mem::take(&mut batch)),
+            rows.push((key.to_vec(), value.to_vec()));
+            bytes += key.len() + value.len();
+            if bytes >= COPY_BATCH_BYTES {
+                store(&std::mem::take(&mut rows))?;
+                bytes = 0;
             }
+            Ok(())
         })?;
-        engine.put_group(&mut batch, group, &GroupMeta { tablet, ..meta.clone() });
-        engine.write(batch)?;
+        store(&rows)?;
+        let meta = GroupMeta { tablet, ..meta.clone() };
+        engine.write(|batch| engine.put_group(batch, group, &meta))?;
         Ok(unreadable)
     }
 
@@ -178,27 +187,27 @@ impl Engine {
         slots: &BTreeSet<Slot>,
     ) -> Result<(), EngineError> {
         let slots: Vec<Slot> = slots.iter().copied().collect();
-        let mut batch = WriteBatch::default();
-        for run in slots.chunk_by(|one, next| one.0 + 1 == next.0) {
-            for kind in BY_SLOT {
-                let range =
-                    keys::of_slots(kind, SlotRange { first: run[0], last: run[run.len() - 1] });
-                batch.delete_range_cf(
-                    self.data(),
-                    tablet.key(&range.start),
-                    tablet.key(&range.end),
-                );
+        self.write_ranges(tablet, |batch| {
+            for run in slots.chunk_by(|one, next| one.0 + 1 == next.0) {
+                for kind in BY_SLOT {
+                    let range =
+                        keys::of_slots(kind, SlotRange { first: run[0], last: run[run.len() - 1] });
+                    batch.delete_range_cf(
+                        self.data(),
+                        tablet.key(&range.start),
+                        tablet.key(&range.end),
+                    );
+                }
             }
-        }
-        self.write_ranges(tablet, batch)
+        })
     }
 
     /// Deletes the rows of all secondary indexes, which the group's leader then builds again.
     pub fn delete_index_rows(&self, tablet: TabletId) -> Result<(), EngineError> {
         let (from, to) = ([keys::INDEX_ENTRY], [keys::INDEX_DOCUMENT + 1]);
-        let mut batch = WriteBatch::default();
-        batch.delete_range_cf(self.data(), tablet.key(&from), tablet.key(&to));
-        self.write_ranges(tablet, batch)
+        self.write_ranges(tablet, |batch| {
+            batch.delete_range_cf(self.data(), tablet.key(&from), tablet.key(&to))
+        })
     }
 }
 

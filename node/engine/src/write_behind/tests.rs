@@ -6,7 +6,6 @@ use crate::tuning::EngineConfig;
 use flotilla_model::view::Rows;
 use flotilla_topology::ids::ReplicaId;
 use proptest::prelude::*;
-use rocksdb::WriteBatch;
 
 const GROUP: GroupId = GroupId(1);
 
@@ -16,9 +15,7 @@ fn open() -> (tempfile::TempDir, Arc<Engine>, GroupMeta) {
     let config = EngineConfig { row_cache_bytes: 0, ..EngineConfig::for_memory(64 << 20) };
     let engine = Engine::open(dir.path(), &config).unwrap();
     let meta = GroupMeta::new(engine.new_tablet().unwrap(), ReplicaId(1));
-    let mut batch = WriteBatch::default();
-    engine.put_group(&mut batch, GROUP, &meta);
-    engine.write(batch).unwrap();
+    engine.write(|batch| engine.put_group(batch, GROUP, &meta)).unwrap();
     (dir, engine, meta)
 }
 
@@ -49,9 +46,7 @@ proptest! {
                     prop_assert_eq!((scan(&rows), found.applied), (scan(&wanted), meta.applied));
                 }
                 3 => {
-                    let mut batch = WriteBatch::default();
-                    batch.delete_range_cf(engine.data(), tablet.key(&[kind]), tablet.key(&[kind + 1]));
-                    engine.write_ranges(tablet, batch).unwrap();
+                    engine.write_ranges(tablet, |batch| batch.delete_range_cf(engine.data(), tablet.key(&[kind]), tablet.key(&[kind + 1]))).unwrap();
                     wanted.retain(|key, _| !of_kind.contains(key));
                 }
                 4 => {

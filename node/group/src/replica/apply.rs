@@ -35,7 +35,6 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::stamp::{Hlc, Stamp};
-use rocksdb::WriteBatch;
 use std::io;
 use std::sync::Arc;
 use std::time::Instant;
@@ -91,9 +90,7 @@ impl Machine {
             Some(meta) => meta,
             None => {
                 let meta = GroupMeta::new(engine.new_tablet()?, replica);
-                let mut batch = WriteBatch::default();
-                engine.put_group(&mut batch, group, &meta);
-                engine.write(batch)?;
+                engine.write(|batch| engine.put_group(batch, group, &meta))?;
                 meta
             }
         };

@@ -2,7 +2,6 @@ use super::*;
 use crate::rows::TabletRows;
 use crate::tuning::EngineConfig;
 use flotilla_model::view::Rows;
-use rocksdb::WriteBatch;
 use std::ops::Range;
 use tokio::runtime::{Builder, Runtime};
 
@@ -24,11 +23,13 @@ impl Store {
 
     /// Stores the metadata rows of these hashes, but no fields.
     fn create(&self, keys: Range<usize>, value: &[u8]) {
-        let mut batch = WriteBatch::default();
-        for reads in hashes(keys, 0) {
-            batch.put_cf(self.engine.data(), head_row(self.tablet, &reads), value);
-        }
-        self.engine.write(batch).unwrap();
+        self.engine
+            .write(|batch| {
+                for reads in hashes(keys.clone(), 0) {
+                    batch.put_cf(self.engine.data(), head_row(self.tablet, &reads), value);
+                }
+            })
+            .unwrap();
     }
 
     fn prefetch(&self, reads: impl Iterator<Item = KeyReads>) -> Option<Prefetch> {
