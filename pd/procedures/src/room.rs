@@ -4,13 +4,10 @@
 //! keep it so, which is the usual case after a takeover that full disks have caused.
 
 use crate::clusters::Snapshot;
-use flotilla_topology::api::{GroupInfo, Status};
+use flotilla_topology::api::{GroupInfo, NodeDisk, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::units::format_size;
 use std::collections::BTreeMap;
-
-/// A node's margin for what is written during the return is half of its reserve, up to this.
-const MARGIN_BYTES_MAX: u64 = 256 << 20;
 
 fn size_of(status: &Status, namespace: &str) -> Option<u64> {
     status.facts.namespace_sizes.iter().find(|it| it.namespace == namespace).map(|it| it.bytes)
@@ -45,8 +42,7 @@ pub(crate) fn lack_of_room(snapshot: &Snapshot, cluster: ClusterId) -> Option<St
     let growth = growth(own, &peers);
     let lacking = |node: &str| {
         let disk = own.facts.disks.get(node)?;
-        let kept =
-            disk.reserve_bytes.saturating_add((disk.reserve_bytes / 2).min(MARGIN_BYTES_MAX));
+        let kept = disk.reserve_bytes.saturating_add(NodeDisk::margin_for(disk.reserve_bytes));
         let bytes = growth.get(node)? + i128::from(kept) - i128::from(disk.free_bytes);
         u64::try_from(bytes).ok().filter(|bytes| *bytes > 0)
     };

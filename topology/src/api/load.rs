@@ -107,6 +107,13 @@ impl NodeDisk {
     /// restart releases this much more of its ballast.
     pub const RESTART_BELOW_BYTES: u64 = 8 << 20;
 
+    /// The free space that a node should keep above its reserve, even without data.
+    #[doc(hidden)]
+    pub fn margin_for(reserve_bytes: u64) -> u64 {
+        const MARGIN_BYTES_MAX: u64 = 256 << 20;
+        (reserve_bytes / 2).min(MARGIN_BYTES_MAX)
+    }
+
     /// Whether the node has no room for more data.
     pub fn is_below_reserve(&self) -> bool {
         self.free_bytes < self.reserve_bytes

@@ -3,10 +3,9 @@
 //! Nothing is stored. The nodes keep the averages, so a new PD leader has the same figures as its
 //! predecessor after one heartbeat from each.
 
-use super::space::fixed_margin;
 use crate::state::State;
 use crate::state::durable::GroupRecord;
-use flotilla_topology::api::{GroupLoad, NodeLoad, OperationKind, PdRequest};
+use flotilla_topology::api::{GroupLoad, NodeDisk, NodeLoad, OperationKind, PdRequest};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::placement::{
@@ -161,7 +160,7 @@ impl State {
             // A move into a node's margin would be undone.
             let beyond_margin = self.disk_of(node).map_or(u64::MAX, |disk| {
                 let above_reserve = disk.free_bytes.saturating_sub(disk.reserve_bytes);
-                above_reserve.saturating_sub(fixed_margin(disk.reserve_bytes))
+                above_reserve.saturating_sub(NodeDisk::margin_for(disk.reserve_bytes))
             });
             if self.is_nearly_full(node) {
                 disks.insert_nearly_full(node);

@@ -11,9 +11,8 @@ use flotilla_topology::placement::Disks;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The fixed part of a node's margin is half of its reserve, up to this.
-const FIXED_MARGIN_MAX: u64 = 256 << 20;
-/// The rest is one part in this many of its data. Moves leave more than that on their targets.
+/// A node's margin grows by one part in this many of its data. Moves leave more than that on their
+/// targets.
 const MARGIN_PARTS: u64 = 10;
 /// A node below its reserve compacts deleted data once it is one part in this many of a range.
 const COMPACTED_PARTS: u64 = 16;
@@ -60,11 +59,6 @@ pub(in crate::state) struct Space {
     pub leaving: Vec<GroupId>,
 }
 
-/// The free space above its reserve that even a node without data should keep.
-pub(super) fn fixed_margin(reserve: u64) -> u64 {
-    (reserve / 2).min(FIXED_MARGIN_MAX)
-}
-
 /// Sizes come from heartbeats, so sums saturate.
 fn sum(bytes: impl IntoIterator<Item = u64>) -> u64 {
     bytes.into_iter().fold(0, u64::saturating_add)
@@ -84,7 +78,7 @@ impl Space {
 
     /// The free space that the node should have above its reserve.
     pub fn margin(&self) -> u64 {
-        fixed_margin(self.reserve) + self.data / MARGIN_PARTS
+        NodeDisk::margin_for(self.reserve) + self.data / MARGIN_PARTS
     }
 
     fn wanted(&self) -> u64 {
@@ -189,7 +183,7 @@ impl State {
     /// Whether a node may lack its margin. This spares the others the cost of [`State::space_of`].
     pub(super) fn may_lack_space(&self, node: &str, largest_data: u64) -> bool {
         self.disk_of(node).is_some_and(|disk| {
-            let margin = fixed_margin(disk.reserve_bytes) + largest_data / MARGIN_PARTS;
+            let margin = NodeDisk::margin_for(disk.reserve_bytes) + largest_data / MARGIN_PARTS;
             !disk.stopped.is_empty() || disk.free_bytes < sum([disk.reserve_bytes, margin])
         })
     }
