@@ -15,7 +15,6 @@ use crate::route::{FullSyncPermits, Route, permits};
 use flotilla_base::backoff::Backoff;
 use flotilla_topology::api::LinkState;
 use flotilla_topology::ids::LogId;
-use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::refusal::RefusalKind;
 use futures::future::BoxFuture;
 use std::sync::Arc;
@@ -132,8 +131,6 @@ pub struct FullSyncScheduler {
     must_queue: bool,
     /// The next request ends the pause before `retry_at`.
     expects_request: bool,
-    /// The peer's format level before the last attempt.
-    peer_level: Option<FormatLevel>,
     /// Why the last attempt failed. Cleared by a successful one.
     failed: Option<FullSyncError>,
     /// Set while the peer is served from the log.
@@ -158,7 +155,6 @@ impl FullSyncScheduler {
             waits: false,
             must_queue: false,
             expects_request: false,
-            peer_level: None,
             failed: None,
             served: None,
         }
@@ -178,12 +174,8 @@ impl FullSyncScheduler {
         self.retry_pauses.reset();
     }
 
-    /// Ends an [`UPGRADE_PAUSE`] when the peer reports another level.
-    fn follow_level(&mut self, level: Option<FormatLevel>) {
-        if self.is_active() || level.is_none() || level == self.peer_level {
-            return;
-        }
-        self.peer_level = level;
+    /// Ends an [`UPGRADE_PAUSE`], because the peer reports another level.
+    pub(super) fn end_upgrade_pause(&mut self) {
         if self.failed.as_ref().is_some_and(is_peer_too_old) {
             self.retry_at = Instant::now();
         }
@@ -363,10 +355,10 @@ impl Outbound {
         // No peer says that it counts this cluster as returning. A wrong guess costs one attempt.
         let may_be_rejoining = self.route.origin.incarnation.0 > 1 && self.waits_for_full_sync();
         let is_returning = self.is_returning() || may_be_rejoining;
-        self.full_sync.follow_level(link.known_level());
+        self.follow_level(link.known_level());
         let Some(permit) = self.full_sync.permit(is_returning) else { return };
         self.close("a full sync is in progress".into());
-        self.awaits_upgrade = None; // the full sync checks its own rows
+        self.upgrade.blocked_by = None; // the full sync checks its own rows
         self.step(Event::Detach);
         let (group, peer) = (self.route.group, &self.route.peer_name);
         let has = (self.shipper.cursor(), self.shipper.had_ms());
@@ -406,6 +398,7 @@ impl Outbound {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use flotilla_topology::policy::FormatLevel;
     use tokio::sync::Semaphore;
 
     fn scheduler(regular: usize, small: usize) -> FullSyncScheduler {
@@ -430,17 +423,15 @@ mod tests {
     #[tokio::test]
     async fn a_sync_that_the_peer_cannot_read_waits_for_its_upgrade_or_a_request() {
         let (old, new) = (FormatLevel::FOUR, FormatLevel::FIVE);
-        for (level, request) in [(new, 1), (old, 2)] {
+        for (is_upgraded, request) in [(true, 1), (false, 2)] {
             let (mut refused, before) = (scheduler(1, 0), Instant::now());
-            refused.follow_level(Some(old));
             let (permit, _) = refused.permit(false).unwrap();
             let reason = flotilla_topology::refusal::peer_too_old("a", new, "west", old);
             fail(&mut refused, permit, FullSyncError::remote(reason)).await;
-            // The link reconnects.
-            refused.follow_level(None);
-            refused.follow_level(Some(old));
             assert!(refused.retry_at() >= before + UPGRADE_PAUSE);
-            refused.follow_level(Some(level));
+            if is_upgraded {
+                refused.end_upgrade_pause();
+            }
             refused.requested(request);
             assert!(refused.permit(false).is_some());
         }

@@ -10,6 +10,7 @@ mod stream;
 mod succession;
 mod traffic;
 mod unsent;
+mod upgrade;
 
 pub use merging::{FullSyncRunner, GroupFullSyncs};
 pub use slow_peer::DETACH_AFTER;
@@ -129,9 +130,7 @@ pub struct Outbound {
     leaders: Option<Leaders>,
     /// Nothing is sent until a check passes again.
     diverged: Option<Diverged>,
-    /// The peer's format level, if it is too low for the next batch, and the status that says so. No
-    /// stream is opened meanwhile, so the peer is detached like an unreachable one.
-    awaits_upgrade: Option<(FormatLevel, String)>,
+    upgrade: upgrade::UpgradeWait,
     /// The highest position that the peer has acknowledged.
     acknowledged: LogId,
     unsent: Unsent,
@@ -224,7 +223,7 @@ impl Outbound {
             opening: None,
             leaders: None,
             diverged: None,
-            awaits_upgrade: None,
+            upgrade: Default::default(),
             acknowledged,
             unsent,
             following: begin.following,
@@ -391,7 +390,7 @@ impl Outbound {
             }
             self.up = up;
             self.diverged = None; // the peer may be at another incarnation now
-            self.awaits_upgrade = None;
+            self.upgrade.blocked_by = None;
             self.reopen_at = Instant::now();
             self.reopen_backoff.reset();
         }
@@ -404,13 +403,21 @@ impl Outbound {
         if busy || self.held.is_some() || Instant::now() < self.reopen_at {
             return;
         }
-        self.awaits_upgrade.take_if(|(level, _)| link.known_level() != Some(*level));
-        if self.awaits_upgrade.is_some() {
+        let link = Arc::clone(link);
+        self.follow_level(link.known_level());
+        if self.upgrade.blocked_by.is_some() {
             self.reopen_at = Instant::now() + STATUS_INTERVAL;
             return;
         }
-        let opening = open(Arc::clone(link), self.route.clone(), self.leaders.clone());
+        let opening = open(link, self.route.clone(), self.leaders.clone());
         self.opening = Some(tokio::spawn(opening));
+    }
+
+    /// Takes note of the peer's level. A running full sync may yet fail for the earlier one.
+    fn follow_level(&mut self, level: Option<FormatLevel>) {
+        if !self.full_sync.is_active() && self.upgrade.follow(level) {
+            self.full_sync.end_upgrade_pause();
+        }
     }
 
     fn opened(&mut self, opened: Result<(Wire, Message), Blocked>) {

@@ -59,8 +59,8 @@ impl Outbound {
             _ if self.up.is_some() && self.needs_full_sync() => {
                 self.full_sync.delayed_by().unwrap_or(self.shipper.state())
             }
-            _ => match &self.awaits_upgrade {
-                Some((_, detail)) => (LinkState::Refused, detail.as_str()),
+            _ => match &self.upgrade.blocked_by {
+                Some(detail) => (LinkState::Refused, detail.as_str()),
                 None => self.shipper.state(),
             },
         };

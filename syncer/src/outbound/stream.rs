@@ -108,7 +108,8 @@ impl Outbound {
         let (Some(link), Some(wire)) = (&self.up, &self.wire) else { return };
         let (level, bodies) = (link.known_level(), outgoing.effects.iter().map(|it| &it.body));
         if let Err(reason) = self.route.check_effects(level, bodies) {
-            self.awaits_upgrade = level.map(|level| (level, reason.clone()));
+            self.follow_level(level);
+            self.upgrade.blocked_by = level.map(|_| reason.clone());
             return self.lost(reason);
         }
         if let Some(Ok(dependency)) =
