@@ -24,7 +24,7 @@ async function headline(page, level, pattern, command) {
 async function announcesNewRemedy(page) {
   await page.route("**/api/v1/overview*", async (route) => {
     const response = await route.fetch();
-    const body = (await response.text()).replaceAll("flotilla failback", "flotilla other");
+    const body = (await response.text()).replaceAll(/(flotilla |\[")failback/g, "$1other");
     await route.fulfill({ response, body });
   });
   await shows(page.locator("#news"), /flotilla other/);

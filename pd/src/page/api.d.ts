@@ -10,7 +10,7 @@ export interface Overview {
   rpo_seconds: number | null;
   verdict: { level: Level; sentence: string };
   summary?: Summary | null;
-  crises: { text: string }[];
+  crises: { text: string; remedy: { command: string[] | null } }[];
   stakes: (ClusterStake | DatacenterStake)[];
   current: Record<string, Record<string, number | undefined> | undefined>;
   clusters: Cluster[];

@@ -56,11 +56,12 @@ async function get(path, deadline = DEADLINE_MS) {
 /**
  * @param {string} level
  * @param {string} sentence
+ * @param {string[] | null} [command] The arguments of the remedy, if it has any.
  */
-function showVerdict(level, sentence) {
+function showVerdict(level, sentence, command) {
   const verdict = byId("verdict");
   // Screen readers announce a change of level or of remedy, but not every change of a number.
-  const commands = sentence.match(/`flotilla [^`]*`/g)?.join() ?? "";
+  const commands = command?.join(" ") ?? "";
   if (verdict.dataset.level !== level || verdict.dataset.commands !== commands) {
     draw(byId("news"), [sentence.replaceAll("`", "")]);
   }
@@ -87,7 +88,8 @@ function showFreshness() {
     const sentence = `PD is not responding: ${failures.overview}.${old}`;
     showVerdict("unknown", `${sentence} Nodes serve clients without PD.`);
   } else if (overview) {
-    showVerdict(overview.verdict.level, overview.verdict.sentence);
+    const { level, sentence } = overview.verdict;
+    showVerdict(level, sentence, overview.crises[0]?.remedy.command);
   }
   const mark = isStale || !overview ? MARKS.stale : MARKS[overview.verdict.level];
   const name = overview?.clusters[0]?.name;
