@@ -217,13 +217,11 @@ fn stackexchange_redis_connects_to_another_database_and_knows_every_later_master
     let master_in = |region: &str, asked: &str| {
         let sentinel = demo.sentinel(asked, 0);
         eventually("every node is listed, and only replica ports are offered", || {
-            let master = Connection::new(&sentinel).call("SENTINEL GET-MASTER-ADDR-BY-NAME 3");
-            let master = master.replace(' ', ":");
+            let master = demo.await_master(asked, "3", region);
             let mut known = replicas(&sentinel, "3", |_| true);
             // Other clients skip `s_down`, except Ruby's redis-client, which skips `disconnected`.
             let offered = replicas(&sentinel, "3", |flags| !flags.contains("s_down"));
-            let is_right = nodes(region).contains(&master)
-                && known.insert(master.clone())
+            let is_right = known.insert(master.clone())
                 && known.is_superset(&all)
                 && offered.len() == 3
                 && offered == replicas(&sentinel, "3", |flags| !flags.contains("disconnected"))

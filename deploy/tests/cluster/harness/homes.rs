@@ -1,6 +1,6 @@
 //! Moves the home of a namespace, and observes automatic failover.
 
-use super::{Demo, eventually, flotilla};
+use super::{Connection, Demo, eventually, flotilla};
 use serde_json::Value as Json;
 use std::time::Duration;
 
@@ -17,6 +17,17 @@ impl Demo {
     /// Gives `default` an automatic home in east.
     pub fn automate(&self, options: &[&str]) {
         self.moves_home(&[&["namespace", "home", "default", "east", "--auto"], options].concat());
+    }
+
+    /// Waits until the first Sentinel port of `asked` names a master of a namespace in `home`, and
+    /// returns its address. A standby's node closes its clients at that moment, even a new one.
+    pub fn await_master(&self, asked: &str, namespace: &str, home: &str) -> String {
+        let nodes = [0, 1, 2].map(|node| self.address(home, node, "resp"));
+        eventually(&format!("{asked} names a master in {home}"), || {
+            let line = format!("SENTINEL GET-MASTER-ADDR-BY-NAME {namespace}");
+            let master = Connection::new(&self.sentinel(asked, 0)).call(&line).replace(' ', ":");
+            if nodes.contains(&master) { Ok(master) } else { Err(master) }
+        })
     }
 
     /// Waits until the standby could take over from `home`.

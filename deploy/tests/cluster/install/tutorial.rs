@@ -1,6 +1,6 @@
 //! Executes the `console` blocks of the tutorial, and compares the output with the page.
 
-use crate::harness::{Connection, Demo, binary, ensure, eventually, light, output_text};
+use crate::harness::{Demo, binary, eventually, light, output_text};
 use std::process::{Command, Stdio};
 
 /// The first port of a demo with the defaults, which the page assumes.
@@ -18,19 +18,6 @@ fn fits(shown: &str, output: &str) -> bool {
     let Some((first, more)) = shown.split_once("...") else { return shown == output };
     let Some(rest) = output.strip_prefix(first) else { return false };
     (0..=rest.len()).filter_map(|skipped| rest.get(skipped..)).any(|rest| fits(more, rest))
-}
-
-/// Waits until the nodes that the page uses name a master in `home`. A standby's node closes its
-/// clients at that moment, even one that has only just connected.
-fn await_master(demo: &Demo, home: &str) {
-    let nodes = [0, 1, 2].map(|node| demo.address(home, node, "resp").replace(':', " "));
-    for region in ["east", "west"] {
-        let mut sentinel = Connection::new(&demo.sentinel(region, 0));
-        eventually(&format!("{region} names a master in {home}"), || {
-            let master = sentinel.call("SENTINEL GET-MASTER-ADDR-BY-NAME default");
-            ensure(nodes.contains(&master), master)
-        });
-    }
 }
 
 #[test]
@@ -85,7 +72,9 @@ fn the_commands_of_the_tutorial_print_what_it_shows() {
             output_text(&output)
         );
         if let ["switchover", "--to", home] | ["namespace", "home", "default", home] = args {
-            await_master(&demo, home);
+            for asked in ["east", "west"] {
+                demo.await_master(asked, "default", home);
+            }
         }
     }
     assert!(demo.process.output().contains(" build"), "{}", demo.process.output());
