@@ -23,7 +23,7 @@ use flotilla_net::transport::{Class, Client, Expect};
 use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
 use flotilla_script::TimeLimit;
 use flotilla_topology::api::ClusterMap;
-use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, ReplicaId, Role};
+use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId, ReplicaId, Role};
 use parking_lot::{Mutex, RwLock};
 use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
@@ -65,6 +65,7 @@ pub struct RoutingTable {
     catch_up: Pace,
     lease_waits: LeaseWaits,
     map: ArcSwapOption<ClusterMap>,
+    new_maps: Notify,
     pub(super) policies: Policies,
     groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
@@ -118,6 +119,7 @@ impl RoutingTable {
             catch_up,
             lease_waits: LeaseWaits::default(),
             map: ArcSwapOption::empty(),
+            new_maps: Notify::new(),
             policies: Policies::default(),
             groups: RwLock::default(),
             clients: Mutex::default(),
@@ -172,6 +174,7 @@ impl RoutingTable {
             self.policies.anticipate(&map);
             before = self.map.swap(Some(map.clone()));
         });
+        self.new_maps.notify_waiters();
         let Some(before) = before else { return };
         // Replica ids only increase.
         let newest_learner = |map: &ClusterMap| {
@@ -183,6 +186,17 @@ impl RoutingTable {
         }
         if before.served_namespaces().any(|info| map.has_split_since(info)) {
             self.swaps.notify_waiters();
+        }
+    }
+
+    /// Returns once the map has this epoch or a later one.
+    pub(super) async fn await_epoch(&self, epoch: Epoch) {
+        loop {
+            let installed = self.new_maps.notified();
+            if self.map().is_some_and(|map| map.epoch >= epoch) {
+                return;
+            }
+            installed.await;
         }
     }
 

@@ -7,7 +7,7 @@ use super::staging::{Stage, await_pd};
 use crate::cluster::{Cluster, PauseAnswer};
 use crate::error::Error;
 use crate::log::GROUP_TIMEOUT;
-use flotilla_group::messages::backup::SplitStep;
+use flotilla_group::messages::backup::{Call, SplitStep};
 use flotilla_topology::api::SplitRequest;
 use flotilla_topology::ids::{Epoch, GroupId};
 use flotilla_topology::stamp::Hlc;
@@ -16,8 +16,8 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// The time for nodes to learn of a pause, and so to stop redirecting cluster clients.
-const NOTICE_TIME: Duration = Duration::from_millis(40);
+/// The longest that a pause waits for the nodes to learn of it.
+const NOTICE_TIME_MAX: Duration = Duration::from_millis(150);
 /// How long the drain may go on once the children are sealed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a parent that did not freeze gets to show that it has a leader.
@@ -31,6 +31,19 @@ pub(super) enum PauseEnd {
     Resumed(String),
     /// PD has not begun it, because it waits for these conditions.
     PutOff(Vec<String>),
+}
+
+/// Waits until the live nodes know of a pause, and so have stopped redirecting cluster clients. A
+/// node that has already seen the swap could send those back.
+async fn await_notice(cluster: &Cluster, attempt: Epoch) {
+    let map = cluster.map();
+    let asked = map.nodes.iter().filter(|node| node.alive).map(async |node| {
+        // A node of 0.5.0 cannot tell, so it gets all the time.
+        if let Err(Error::Refused(_)) = cluster.call(&node.name, &Call::AwaitMap(attempt)).await {
+            future::pending::<()>().await;
+        }
+    });
+    let _ = timeout(NOTICE_TIME_MAX, future::join_all(asked)).await;
 }
 
 impl Copier<'_> {
@@ -89,7 +102,7 @@ impl Copier<'_> {
     ) -> Result<(), Setback> {
         let (shared, count) = (self.shared, parents.len());
         shared.stop_at("paused").await;
-        tokio::time::sleep(NOTICE_TIME).await;
+        await_notice(shared.cluster, attempt).await;
         all(count, parents.iter_mut().map(|it| it.freeze(attempt))).await?;
         shared.stop_at("frozen").await;
         let synced = Vec::from_iter(parents.iter().filter_map(|it| it.last_timestamp()));

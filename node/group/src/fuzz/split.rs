@@ -33,6 +33,7 @@ pub(super) fn targets() -> Vec<Target> {
     ];
     let mut calls = vec![Call::SplitRows { session: run, group, from: "k".into() }];
     calls.extend(steps.map(|step| Call::Step { group, step: Step::Split(step) }));
+    calls.push(Call::AwaitMap(attempt));
     let inheritance = Inheritance {
         parent,
         clock: Hlc(8),

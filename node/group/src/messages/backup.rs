@@ -28,7 +28,7 @@ use flotilla_model::keys;
 use flotilla_model::view::Row;
 use flotilla_raft::log::{Record, RecordKind};
 use flotilla_topology::api::RewindStart;
-use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId};
+use flotilla_topology::ids::{ClusterId, Epoch, GroupId, Incarnation, LogId};
 
 const VERSION: u8 = 1;
 /// The longest reason of a refusal.
@@ -94,6 +94,9 @@ pub enum Call {
     OpenKept { session: u64, group: GroupId, before: RewindStart },
     /// As [`Call::Rows`], for the rows that a split copies: see [`split_rows`].
     SplitRows { session: u64, group: GroupId, from: Bytes },
+    /// Waits briefly until the node has a map of this epoch or a later one. A node of a release
+    /// before 0.6.0 refuses.
+    AwaitMap(Epoch),
 }
 
 /// A node's answer.
@@ -172,6 +175,7 @@ impl Call {
                 start(9, *session, *group);
                 out.put_bytes(from);
             }
+            Call::AwaitMap(epoch) => start(10, epoch.0, GroupId(0)),
         }
         out.into_bytes()
     }
@@ -179,7 +183,7 @@ impl Call {
     pub fn decode(payload: &Bytes) -> Result<Call, DecodeError> {
         let mut input = Decoder::shared(payload);
         input.version(VERSION)?;
-        let unknown = input.error("a backup request (0 to 9)");
+        let unknown = input.error("a backup request (0 to 10)");
         let (tag, session, group) = (input.u8()?, input.u64()?, input.group()?);
         let call = match tag {
             0 => Call::Map,
@@ -198,6 +202,7 @@ impl Call {
                 Call::OpenKept { session, group, before }
             }
             9 => Call::SplitRows { session, group, from: input.bytes(usize::MAX)? },
+            10 => Call::AwaitMap(Epoch(session)),
             _ => return Err(unknown),
         };
         input.finish()?;

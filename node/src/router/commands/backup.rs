@@ -34,6 +34,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
+/// The longest wait of [`Call::AwaitMap`].
+const MAP_WAIT: Duration = Duration::from_secs(1);
 /// Snapshots that a node keeps: two backups of the largest cluster.
 const SNAPSHOTS_MAX: usize = 4096;
 /// Of those, the ones from checkpoints. Each opens a RocksDB, and a backup reads four at a time.
@@ -299,6 +301,10 @@ impl RoutingTable {
             Call::Map => {
                 let Some(map) = self.map() else { return Ok(None) };
                 Answer::Map(serde_json::to_vec(&*map)?.into())
+            }
+            Call::AwaitMap(epoch) => {
+                let awaited = tokio::time::timeout(MAP_WAIT, self.await_epoch(epoch)).await;
+                return Ok(awaited.ok().map(|()| Answer::Done));
             }
             Call::Open { session, group } => {
                 let Some(group) = self.group(group) else { return Ok(None) };
