@@ -1,6 +1,6 @@
 //! A blocking Redis client that reconnects and repeats idempotent work.
 
-use crate::value::{DiskFile, Value};
+use crate::rdb::value::{DiskFile, Value};
 use bytes::Bytes;
 use flotilla_client::blocking::{
     Connection, Endpoint, Error, Profile, REPLY_LIMITS, Result, SilenceCheck, is_transient,

@@ -1,14 +1,14 @@
 //! Compares the target with a snapshot, a file or the running source.
 
 use crate::client::{Dumped, Worker, filter_by_ttl, parallel};
-use crate::destination::{Import, libraries};
-use crate::digest::{Digest, hash_of};
 use crate::load::next_round;
 use crate::options::{Event, Existing};
-use crate::oversized;
+use crate::progress::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
+use crate::rdb::digest::{Digest, hash_of};
+use crate::rdb::value::Record;
 use crate::rdb::{Keys, Position, Rdb, Summary};
-use crate::state::{Comparison, DIFFERENCES_NAMED_MAX, Difference};
-use crate::value::Record;
+use crate::source::oversized;
+use crate::target::destination::{Import, libraries};
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_client::blocking::{Connection, Error, Result, shown};

@@ -3,9 +3,9 @@
 use crate::client::{Client, RETRY_PAUSE, SOURCE, TARGET};
 use crate::endpoint::{Access, parse_url};
 use crate::options::{Event, Observer};
+use crate::progress::state::{Dir, Phase, Report, State};
 use crate::server::Info;
-use crate::spot_check;
-use crate::state::{Dir, Phase, Report, State};
+use crate::target::spot_check;
 use flotilla_client::blocking::{Connection, Error, Result};
 use std::path::Path;
 use std::time::Duration;

@@ -16,18 +16,18 @@
 //! has field expiries or expires within 10 minutes. So is a large list when an element moves into
 //! it from a small list for the first time, or from a list that is being copied.
 
-use crate::checkpoint;
 use crate::client::parallel;
 use crate::compare::{self, DUMP_KEYS, Side};
-use crate::destination::Import;
-use crate::layout::Layout;
 use crate::options::{Existing, Options};
+use crate::progress::state::StreamPosition;
+use crate::rdb::value::Record;
 use crate::refresh::{Exact, Tracking, is_replayable, outlives_lag, refresh};
-use crate::replica::Receiver;
-use crate::state::StreamPosition;
-use crate::touched::{Change, change_of, may_be_expiry};
-use crate::value::Record;
-use crate::write::{PIPELINE_BYTES, PIPELINE_COMMANDS};
+use crate::source::layout::Layout;
+use crate::source::replica::Receiver;
+use crate::source::touched::{Change, change_of, may_be_expiry};
+use crate::target::checkpoint;
+use crate::target::destination::Import;
+use crate::target::write::{PIPELINE_BYTES, PIPELINE_COMMANDS};
 use bytes::{Bytes, BytesMut};
 use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp::{self, Pipeline};

@@ -9,12 +9,13 @@
 //! failed, after `cluster-node-timeout`.
 
 use crate::client::Patience;
-use crate::destination::{Import, home};
+use crate::compare;
 use crate::follow::Follower;
 use crate::options::Event;
+use crate::progress::state::Phase;
 use crate::refresh::offset_in;
-use crate::state::Phase;
-use crate::{checkpoint, compare, spot_check};
+use crate::target::destination::{Import, home};
+use crate::target::{checkpoint, spot_check};
 use flotilla_client::blocking::{Error, Result};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

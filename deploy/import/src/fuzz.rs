@@ -1,11 +1,11 @@
 //! Fuzz targets for what the importer reads from files and servers.
 
 use crate::cluster;
-use crate::digest::Digest;
 use crate::follow::stream_limits;
-use crate::gzip::{Gunzip, packed};
+use crate::rdb::digest::Digest;
+use crate::rdb::gzip::{Gunzip, packed};
 use crate::rdb::{Keys, Position, Rdb, SAMPLE_BODY, file_of};
-use crate::touched::change_of;
+use crate::source::touched::change_of;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::DecodeError;
 use flotilla_base::fuzz::Target;

@@ -13,48 +13,32 @@
 //!
 //! This crate is internal to Flotilla: its API may change in any release.
 
-mod checkpoint;
 mod client;
 mod cluster;
 mod compare;
 mod cutover;
-mod destination;
-mod digest;
 mod endpoint;
 mod follow;
 mod followers;
 #[cfg(feature = "lab")]
 pub mod fuzz;
-mod gzip;
-mod history;
-mod input;
-mod journal;
-mod layout;
 mod live;
 mod load;
-mod moves;
 mod options;
-mod oversized;
+mod progress;
 mod rdb;
 mod refresh;
-mod replica;
 mod resume;
 mod run;
-mod samples;
 mod scan;
 mod server;
 mod shards;
-mod skip;
 mod snapshot;
-mod spot_check;
-mod staged;
-mod state;
-mod touched;
-mod value;
-mod write;
+mod source;
+mod target;
 
 pub use cutover::cut_over;
 pub use endpoint::{Access, parse_url};
 pub use options::{Event, Existing, Observer, Options, Source};
+pub use progress::state::{Comparison, Difference, Report};
 pub use run::run;
-pub use state::{Comparison, Difference, Report};

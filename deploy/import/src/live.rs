@@ -5,14 +5,14 @@
 //! turns into a replica is still followed.
 
 use crate::client::RETRY_PAUSE;
-use crate::destination::Import;
 use crate::follow::Follower;
 use crate::followers::Followers;
-use crate::layout::{Layout, resharded};
 use crate::options::Existing;
-use crate::replica::Receiving;
+use crate::progress::state::Phase;
 use crate::resume::mismatch;
-use crate::state::Phase;
+use crate::source::layout::{Layout, resharded};
+use crate::source::replica::Receiving;
+use crate::target::destination::Import;
 use crate::{load, snapshot};
 use flotilla_client::blocking::{Error, Result};
 use std::sync::atomic::Ordering;

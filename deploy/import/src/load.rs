@@ -1,15 +1,15 @@
 //! Copies the keys of a snapshot or file into the target.
 
 use crate::client::parallel;
-use crate::destination::{Import, home};
-use crate::input::is_whole_aof;
-use crate::layout::Layout;
 use crate::options::{Event, Source};
+use crate::progress::state::Phase;
+use crate::rdb::value::Record;
 use crate::rdb::{AOF_REMEDY, Keys, Position, Rdb, Summary};
-use crate::state::Phase;
-use crate::value::Record;
-use crate::write::write;
-use crate::{checkpoint, spot_check};
+use crate::source::input::is_whole_aof;
+use crate::source::layout::Layout;
+use crate::target::destination::{Import, home};
+use crate::target::write::write;
+use crate::target::{checkpoint, spot_check};
 use flotilla_client::blocking::{Error, Result};
 use std::time::Instant;
 

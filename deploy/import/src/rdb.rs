@@ -4,9 +4,15 @@
 //! Bytes after the checksum are accepted with a warning, unless they are another RDB file: Redis
 //! would load only the first of several joined files.
 
-use crate::samples::Samples;
-use crate::skip::{self, Skipper};
-use crate::value::{DiskFile, EXCLUDE_REMEDY, Record, Shape, Value, module_name};
+pub(crate) mod digest;
+pub(crate) mod gzip;
+pub(crate) mod samples;
+pub(crate) mod skip;
+pub(crate) mod value;
+
+use crate::rdb::samples::Samples;
+use crate::rdb::skip::Skipper;
+use crate::rdb::value::{DiskFile, EXCLUDE_REMEDY, Record, Shape, Value, module_name};
 use bytes::Bytes;
 use crc::{CRC_64_REDIS, Crc, Table};
 use flotilla_client::blocking::{Error, Result, shown};

@@ -2,8 +2,8 @@
 
 use crate::client::{Dumped, Worker};
 use crate::compare::fetch;
-use crate::value::Record;
-use crate::write::write;
+use crate::rdb::value::Record;
+use crate::target::write::write;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use flotilla_client::blocking::{Connection, Result};

@@ -10,11 +10,11 @@
 //! TLS options.
 
 use crate::compare::{Side, scan_all};
-use crate::destination::Import;
-use crate::layout::resharded;
 use crate::options::{Existing, Source, matches};
-use crate::state::{Phase, Report, State};
-use crate::{moves, spot_check};
+use crate::progress::state::{Phase, Report, State};
+use crate::source::layout::resharded;
+use crate::target::destination::Import;
+use crate::target::{moves, spot_check};
 use flotilla_client::blocking::{Error, Result, shown};
 use std::time::Duration;
 

@@ -1,11 +1,13 @@
 //! The phases of an import, from wherever the stored state says that it stands.
 
-use crate::destination::Import;
 use crate::options::{Observer, Options, Source};
+use crate::progress::state::{Dir, Phase, Report};
 use crate::rdb::{Position, Rdb, Summary};
 use crate::resume::{mismatch, resume};
-use crate::state::{Dir, Phase, Report};
-use crate::{checkpoint, compare, input, live, load, moves, scan, snapshot, spot_check};
+use crate::source::input;
+use crate::target::destination::Import;
+use crate::target::{checkpoint, moves, spot_check};
+use crate::{compare, live, load, scan, snapshot};
 use flotilla_base::clock::wall_ms;
 use flotilla_client::blocking::Result;
 

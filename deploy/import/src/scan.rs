@@ -10,13 +10,13 @@
 
 use crate::client::{Worker, parallel};
 use crate::compare::{self, DUMP_KEYS, Side, fetch};
-use crate::destination::Import;
 use crate::load;
 use crate::options::Event;
 use crate::rdb::Summary;
-use crate::samples::Samples;
-use crate::value::Record;
-use crate::write::write;
+use crate::rdb::samples::Samples;
+use crate::rdb::value::Record;
+use crate::target::destination::Import;
+use crate::target::write::write;
 use bytes::Bytes;
 use flotilla_client::blocking::Result;
 use parking_lot::Mutex;

@@ -1,10 +1,10 @@
 //! What a run asks of the shards of its source.
 
 use crate::client::{Client, SOURCE, history_lost};
-use crate::destination::{Import, is_unknown_command, libraries};
 use crate::endpoint::url_of;
 use crate::options::Source;
 use crate::server::Info;
+use crate::target::destination::{Import, is_unknown_command, libraries};
 use bytes::Bytes;
 use flotilla_client::blocking::{Connection, Error, Result};
 use flotilla_client::resp;

@@ -1,13 +1,13 @@
 //! Gets a snapshot of each shard of the source.
 
 use crate::client::history_lost;
-use crate::destination::Import;
-use crate::journal::Journal;
 use crate::options::Event;
+use crate::progress::journal::Journal;
+use crate::progress::state::{Phase, StreamPosition};
+use crate::rdb::value::DiskFile;
 use crate::rdb::{Position, Rdb};
-use crate::replica::{self, Receiver, Receiving, Start};
-use crate::state::{Phase, StreamPosition};
-use crate::value::DiskFile;
+use crate::source::replica::{self, Receiver, Receiving, Start};
+use crate::target::destination::Import;
 use flotilla_base::clock::wall_ms;
 use flotilla_client::blocking::{Connection, Error, Result};
 use std::fs::File;

@@ -2,8 +2,8 @@
 //! failure, also one whose outcome is unknown.
 
 use crate::client::{Client, RESENDS_MAX, RETRY_PAUSE};
-use crate::staged::write_staged;
-use crate::value::{Record, STRING_FORM};
+use crate::rdb::value::{Record, STRING_FORM};
+use crate::target::staged::write_staged;
 use bytes::Bytes;
 use flotilla_base::integer::format_integer;
 use flotilla_client::blocking::{Connection, Error, Result, shown};
@@ -228,7 +228,7 @@ mod tests {
     use super::*;
     use crate::client::TARGET;
     use crate::endpoint::{Access, parse_url};
-    use crate::value::Value;
+    use crate::rdb::value::Value;
     use flotilla_client::blocking::REPLY_LIMITS;
     use flotilla_client::resp::{items, read_reply, text};
     use std::io::{BufReader, Write};

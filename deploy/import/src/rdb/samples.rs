@@ -1,6 +1,6 @@
 //! A few keys of each database, which `spot_check` looks for in the target.
 
-use crate::value::Record;
+use crate::rdb::value::Record;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};

@@ -7,7 +7,7 @@
 //! name and 64 bytes more.
 
 use crate::client::Client;
-use crate::value::Record;
+use crate::rdb::value::Record;
 use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_eval::{RdbParts, RdbUpload, UploadCommit, UploadFailure, UploadTarget};
 use flotilla_protocol::resp::Reply;
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
     use crate::client::TARGET;
     use crate::endpoint::{Access, parse_url};
-    use crate::value::Value;
+    use crate::rdb::value::Value;
     use bytes::Bytes;
     use flotilla_client::blocking::REPLY_LIMITS;
     use flotilla_client::resp::{items, read_reply, text};

@@ -1,11 +1,11 @@
 //! Spot checks with a few keys. They notice a target that was emptied or replaced, also where no
 //! comparison runs: with `--no-compare`, and when a finished import is repeated.
 
-use crate::checkpoint;
 use crate::client::{Client, filter_by_ttl};
-use crate::destination::{Import, home};
-use crate::samples::{LIFETIME_MIN_MS, NEVER, Samples};
-use crate::state::State;
+use crate::progress::state::State;
+use crate::rdb::samples::{LIFETIME_MIN_MS, NEVER, Samples};
+use crate::target::checkpoint;
+use crate::target::destination::{Import, home};
 use flotilla_client::blocking::{Error, Result, shown};
 
 /// Says which namespace has none of its samples, if one has none. Clients may have deleted some.

@@ -1,11 +1,11 @@
 //! Opens the file or pipe that `--from` names. An import reads its data several times, so a pipe or
 //! a gzip file is first copied to a nameless file in the import directory.
 
-use crate::gzip::{self, Gunzip};
 use crate::options::{Event, Observer};
+use crate::progress::state::Dir;
+use crate::rdb::gzip::{self, Gunzip};
+use crate::rdb::value::DiskFile;
 use crate::rdb::{AOF_REMEDY, Rdb};
-use crate::state::Dir;
-use crate::value::DiskFile;
 use flotilla_client::blocking::{Error, Result};
 use std::fs::File;
 use std::io::{self, BufReader, Cursor, IsTerminal, Read};

@@ -12,10 +12,10 @@
 //! confirmed fails if a failover has undone them.
 
 use crate::client::Client;
-use crate::destination::{Import, home};
-use crate::history::Histories;
+use crate::progress::history::Histories;
+use crate::progress::state::{Checkpoint, State};
 use crate::server::Info;
-use crate::state::{Checkpoint, State};
+use crate::target::destination::{Import, home};
 use flotilla_client::blocking::{Error, Result, shown};
 use flotilla_client::resp;
 use flotilla_protocol::resp::Reply;

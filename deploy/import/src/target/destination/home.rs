@@ -4,7 +4,7 @@
 
 use super::Import;
 use crate::client::{Client, TARGET};
-use crate::history::{Histories, History, cluster_of, epochs};
+use crate::progress::history::{Histories, History, cluster_of, epochs};
 use crate::server::Info;
 use flotilla_client::blocking::{Connection, Endpoint, Error, Result, SilenceCheck, shown};
 use std::collections::BTreeSet;

@@ -4,10 +4,10 @@ pub(crate) mod home;
 
 use crate::client::{Client, RETRY_PAUSE, TARGET, Worker};
 use crate::endpoint::url_of;
-use crate::layout::Layout;
 use crate::options::{Event, Existing, Observer, Options, Source};
+use crate::progress::state::{Dir, State};
 use crate::server::Info;
-use crate::state::{Dir, State};
+use crate::source::layout::Layout;
 use bytes::Bytes;
 use flotilla_client::blocking::{Connection, Endpoint, Error, Result, shown};
 use flotilla_client::resp;

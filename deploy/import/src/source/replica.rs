@@ -4,7 +4,7 @@
 //! the snapshot is being copied.
 
 use crate::client::{RETRY_PAUSE, SOURCE, history_lost};
-use crate::journal::Journal;
+use crate::progress::journal::Journal;
 use flotilla_client::blocking::{Connection, Endpoint, Error, REPLY_TIMEOUT, Result};
 use flotilla_client::resp::{self, Pipeline};
 use parking_lot::Mutex;

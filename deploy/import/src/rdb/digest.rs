@@ -1,6 +1,6 @@
 //! Digests of values, which do not depend on encodings or on the order of members.
 
-use crate::value::Value;
+use crate::rdb::value::Value;
 use bytes::Bytes;
 use flotilla_client::blocking::{Connection, Result, is_transient, shown};
 use flotilla_client::resp::{items, text};

@@ -1,7 +1,7 @@
 //! Reads a collection that is too large for Flotilla's DUMP, page by page into a temporary file.
 
-use crate::digest::read_in_pages;
-use crate::value::{DiskFile, Value};
+use crate::rdb::digest::read_in_pages;
+use crate::rdb::value::{DiskFile, Value};
 use flotilla_client::blocking::{Connection, Error, Result, shown};
 use flotilla_client::resp;
 use flotilla_eval::RdbItem;
@@ -9,7 +9,14 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::path::Path;
 use std::sync::Arc;
 
-/// The RDB version in which type 22 is a hash with an expiry, or 0, before each field.
+// The RDB types that are written.
+const LIST: u8 = 1;
+const SET: u8 = 2;
+const SORTED_SET: u8 = 5;
+/// It has an expiry, or 0, before each field.
+const EXPIRING_HASH: u8 = 22;
+
+/// The RDB version in which [`EXPIRING_HASH`] has that meaning.
 const VERSION: u16 = 12;
 /// Precedes a length of eight bytes.
 const LENGTH_MARK: u8 = 0x81;
@@ -26,12 +33,14 @@ fn put_string(out: &mut impl Write, string: &[u8]) -> io::Result<()> {
 
 fn put_item(out: &mut impl Write, form: u8, item: RdbItem) -> io::Result<()> {
     match (form, item) {
-        (1, RdbItem::ListElement(bytes)) | (2, RdbItem::Member(bytes)) => put_string(out, &bytes),
-        (5, RdbItem::Scored(name, score)) => {
+        (LIST, RdbItem::ListElement(bytes)) | (SET, RdbItem::Member(bytes)) => {
+            put_string(out, &bytes)
+        }
+        (SORTED_SET, RdbItem::Scored(name, score)) => {
             put_string(out, &name)?;
             out.write_all(&score.to_le_bytes())
         }
-        (22, RdbItem::Field(name, value, expires_ms)) => {
+        (EXPIRING_HASH, RdbItem::Field(name, value, expires_ms)) => {
             put_length(out, expires_ms.map_or(0, |ms| ms.max(1)))?;
             put_string(out, &name)?;
             put_string(out, &value)
@@ -52,10 +61,10 @@ fn finish(mut out: impl Write + Seek, count: u64) -> io::Result<u64> {
 pub(crate) fn read(source: &mut Connection, dir: &Path, key: &[u8]) -> Result<Option<Value>> {
     let form = match &resp::text(&source.call(&[b"TYPE", key])?)[..] {
         b"none" => return Ok(None),
-        b"list" => 1,
-        b"set" => 2,
-        b"zset" => 5,
-        b"hash" => 22,
+        b"list" => LIST,
+        b"set" => SET,
+        b"zset" => SORTED_SET,
+        b"hash" => EXPIRING_HASH,
         other => {
             return Err(Error::Failed(format!(
                 "cannot import key \"{}\": a {} that is too large for DUMP is not supported; import \

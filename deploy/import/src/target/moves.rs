@@ -5,11 +5,11 @@
 //! checkpoint, or a cluster has rejoined and there is none, it is 1, and the copy needs
 //! `--restart`.
 
-use crate::checkpoint;
-use crate::destination::Import;
-use crate::destination::home::search;
 use crate::endpoint::url_of;
-use crate::history::{cluster_of, epochs};
+use crate::progress::history::{cluster_of, epochs};
+use crate::target::checkpoint;
+use crate::target::destination::Import;
+use crate::target::destination::home::search;
 use flotilla_client::blocking::{Error, Result};
 use std::time::{Duration, Instant};
 

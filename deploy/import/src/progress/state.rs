@@ -1,9 +1,9 @@
 //! The import directory: its lock, the stored progress, and the request to cut over.
 
 use crate::cluster::Slots;
-use crate::history::Histories;
+use crate::progress::history::Histories;
+use crate::rdb::samples::Samples;
 use crate::rdb::{Position, is_default};
-use crate::samples::Samples;
 use flotilla_base::files;
 use flotilla_base::time::format_time;
 use flotilla_client::blocking::{Error, Result};
