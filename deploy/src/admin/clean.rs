@@ -4,10 +4,10 @@
 //! so it can show progress, and the clean stops when the command does.
 
 use crate::admin::login::LoginArgs;
-use crate::admin::outlook::{DELETIONS_REPLICATE, Outlook};
 use crate::admin::pds::Operator;
 use crate::admin::period::parse_period;
 use crate::admin::questions;
+use crate::admin::regions::outlook::{DELETIONS_REPLICATE, Outlook};
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;

@@ -1,6 +1,6 @@
 //! `flotilla import`: copies the data of a running Redis, Valkey or Flotilla, or of an RDB file.
 
-use crate::admin::outlook::DELETIONS_REPLICATE;
+use crate::admin::regions::outlook::DELETIONS_REPLICATE;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use clap::Args;

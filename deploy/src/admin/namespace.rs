@@ -3,18 +3,20 @@
 //! `list` uses the read-only HTTP ports. The other subcommands change state: they call a PD's RPC
 //! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
+pub mod apply;
+pub mod everywhere;
+pub mod loading;
+pub mod logs;
+pub mod size;
+pub mod split;
+
 use crate::admin::find::{self, ClusterArgs};
-use crate::admin::home;
-use crate::admin::namespace_apply::{self, PARTITIONS_DEFAULT};
-use crate::admin::namespace_everywhere;
-use crate::admin::namespace_loading;
-use crate::admin::namespace_logs;
-use crate::admin::namespace_size;
-use crate::admin::namespace_split;
+use crate::admin::namespace::apply::PARTITIONS_DEFAULT;
 use crate::admin::operations::{Submission, submit};
-use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
+use crate::admin::regions::home;
+use crate::admin::regions::outlook::Outlook;
 use crate::admin::restore::sync_guard;
 use crate::admin::status::counted;
 use crate::admin::table::columns;
@@ -53,10 +55,10 @@ enum Command {
     Create(CreateArgs),
     /// Create the namespaces of a topology file where they are missing, and report what differs.
     /// Never drops one or moves a home. Exits with 6 if something is blocked.
-    Apply(namespace_apply::ApplyArgs),
+    Apply(apply::ApplyArgs),
     /// Let a copy that was created with --from-peers serve before it is whole, because its peers
     /// are lost. Without --yes, only prints what that means.
-    EndLoading(namespace_loading::EndLoadingArgs),
+    EndLoading(loading::EndLoadingArgs),
     /// Change the replica count, the placement or the size limit of a namespace. Returns when its
     /// groups match.
     Alter(AlterArgs),
@@ -65,7 +67,7 @@ enum Command {
     ///
     /// It copies the data to new groups, pauses the namespace's clients for about a second, and
     /// returns when the new groups serve. Repeat it to resume.
-    Split(namespace_split::SplitArgs),
+    Split(split::SplitArgs),
     /// Start replicating a namespace, including its existing data, with the other clusters. Cannot
     /// be undone.
     Sync(SyncArgs),
@@ -91,14 +93,14 @@ enum Command {
     ///
     /// It prints each replica's position before and after, and exits with 6 if a replica cannot be
     /// reached.
-    Snapshot(namespace_logs::LogArgs),
+    Snapshot(logs::LogArgs),
     /// Take a snapshot, and delete the log entries that no replica, linked cluster, archive or
     /// export needs.
     ///
     /// It prints each replica's position before and after, and exits with 6 if a replica cannot be
     /// reached. A replica that lacks deleted entries after a change of leader is sent the whole
     /// state.
-    PurgeLog(namespace_logs::LogArgs),
+    PurgeLog(logs::LogArgs),
 }
 
 #[derive(Debug, Args)]
@@ -267,13 +269,13 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
     match args.command {
         Command::List(args) => list(&args),
         Command::Create(args) => create(args),
-        Command::Apply(args) => namespace_apply::run(&args),
-        Command::EndLoading(args) => namespace_loading::end(&args),
+        Command::Apply(args) => apply::run(&args),
+        Command::EndLoading(args) => loading::end(&args),
         Command::Alter(args) => alter(args),
-        Command::Split(args) => namespace_split::run(&args),
+        Command::Split(args) => split::run(&args),
         Command::Drop(args) => drop_it(args),
-        Command::Snapshot(args) => namespace_logs::run(&args, LogAction::Snapshot),
-        Command::PurgeLog(args) => namespace_logs::run(&args, LogAction::Purge),
+        Command::Snapshot(args) => logs::run(&args, LogAction::Snapshot),
+        Command::PurgeLog(args) => logs::run(&args, LogAction::Purge),
         Command::Home(args) => home::assign(args),
         Command::Sync(SyncArgs { names, force, operator }) => {
             for name in names.iter().filter(|_| !force) {
@@ -314,7 +316,7 @@ fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
         )));
     }
     if let Some(max_size) = args.max_size {
-        return namespace_size::alter(&args.submission, &args.name, max_size);
+        return size::alter(&args.submission, &args.name, max_size);
     }
     let datacenters = args.datacenters.or(args.all_datacenters.then(Vec::new));
     let request = ScheduleRequest::Alter {
@@ -364,15 +366,15 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         )));
     }
     let next = match options.from_peers {
-        true => Some(serve::block_on(namespace_loading::check_sources(&operator, &name))?),
+        true => Some(serve::block_on(loading::check_sources(&operator, &name))?),
         false => None,
     };
     let spec = NamespaceSpec { name, partitions, replicas, synced: synced || options.from_peers };
-    let request = namespace_apply::creation(spec, options, home.clone());
+    let request = apply::creation(spec, options, home.clone());
     if all_clusters {
         let clusters = pds::clusters(operator.state())?;
         let describe = |answer| created(answer, options);
-        return serve::block_on(namespace_everywhere::create(&clusters, &request, describe));
+        return serve::block_on(everywhere::create(&clusters, &request, describe));
     }
     let (pds, hints) = operator.find(None)?;
     let answer = serve::block_on(pds.call(request));
@@ -460,7 +462,7 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
                 "namespaces": Vec::from_iter(map.served_namespaces()),
                 "placement": placement,
                 "homes": homes,
-                "sizes": namespace_size::of(status),
+                "sizes": size::of(status),
             })
         };
         let all: Vec<serde_json::Value> = all.iter().map(of).collect();
@@ -475,16 +477,16 @@ fn table(all: &[&Status]) -> String {
     let head = ["cluster", "namespace", "groups", "replicas", "sync", "size", "limit", "options"];
     let mut rows = vec![head.map(str::to_owned)];
     for status in all {
-        for (namespace, size) in status.map.served_namespaces().zip(namespace_size::of(status)) {
+        for (namespace, size) in status.map.served_namespaces().zip(size::of(status)) {
             let NamespaceSpec { name, partitions, replicas, .. } = &namespace.spec;
             let (groups, replicas) = (partitions.to_string(), replicas.to_string());
             let sync = sync_in_words(namespace).to_owned();
             let options = options_in_words(namespace).into_iter();
             let home = status.map.home_of(namespace.id).map(|home| format!("home {}", home.name));
             let options = options.chain(home).chain(placement_in_words(&status.map, name));
-            let options = options.chain(namespace_split::in_words(&status.map, namespace));
+            let options = options.chain(split::in_words(&status.map, namespace));
             let options = Vec::from_iter(options).join(", ");
-            let (cluster, [size, limit]) = (status.map.name.clone(), namespace_size::cells(&size));
+            let (cluster, [size, limit]) = (status.map.name.clone(), size::cells(&size));
             rows.push([cluster, name.clone(), groups, replicas, sync, size, limit, options]);
         }
     }
@@ -508,7 +510,7 @@ pub fn status_lines(map: &ClusterMap) -> Vec<String> {
     let settings = |info: &NamespaceInfo| {
         let NamespaceSpec { partitions, replicas, synced, .. } = info.spec;
         let synced = if synced { "synced" } else { "not synced" };
-        let split = Vec::from_iter(namespace_split::in_words(map, info));
+        let split = Vec::from_iter(split::in_words(map, info));
         let words = [vec![synced.to_owned()], options_in_words(info), split].concat().join(", ");
         let groups = counted(partitions as usize, "group");
         format!("{groups} of {}, {words}", counted(replicas as usize, "replica"))

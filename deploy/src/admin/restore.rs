@@ -5,10 +5,10 @@ mod rebuild;
 pub(super) mod sync_guard;
 
 use crate::admin::backup::access::{self, Bars, Common, S3Args, exit};
-use crate::admin::home;
-use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, print_plan};
 use crate::admin::questions;
+use crate::admin::regions::home;
+use crate::admin::regions::outlook::Outlook;
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::restore::in_place::{self, Counts};

@@ -1,11 +1,17 @@
 //! `flotilla status`: prints a summary, and the status of each cluster. Exit code 1 when PD reports
 //! a problem, or 5 when `--wait` has timed out.
 
-use crate::admin::disk_status;
+pub mod disks;
+pub mod groups;
+pub mod homes;
+pub mod option_differences;
+pub mod safe_time;
+pub mod transfers;
+
 use crate::admin::find::{self, Answers, ClusterArgs, ClusterReport, Known};
-use crate::admin::home_status;
-use crate::admin::option_differences::{self, Difference};
-use crate::admin::{fresh, group_status, link_summary, namespace, safe_time, transfers};
+use crate::admin::regions::link_summary;
+use crate::admin::status::option_differences::Difference;
+use crate::admin::{fresh, namespace};
 use crate::{exit, serve};
 use clap::Args;
 use flotilla_failover::status::FailoverStatus;
@@ -64,7 +70,7 @@ pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
         if only.is_some() && !answers.reports.is_empty() {
             answers.silent.clear();
         }
-        let failover = join_all(answers.reports.iter().map(home_status::status_of)).await;
+        let failover = join_all(answers.reports.iter().map(homes::status_of)).await;
         let transfers =
             join_all(answers.reports.iter().map(|one| transfers::of(&one.status))).await;
         Ok((answers, overall, failover, transfers))
@@ -151,9 +157,9 @@ fn text(
     writeln!(out, "next:   {}", summary.next.text)?;
     writeln!(out)?;
     for ((one, failover), transfers) in reports.iter().zip(failover).zip(transfers) {
-        let groups = group_status::lines(&one.status, all_groups);
-        let groups = [super::namespace_size::status_lines(&one.status), groups].concat();
-        let groups = [disk_status::lines(&one.status), groups].concat();
+        let groups = groups::lines(&one.status, all_groups);
+        let groups = [super::namespace::size::status_lines(&one.status), groups].concat();
+        let groups = [disks::lines(&one.status), groups].concat();
         let consequences = summary.consequences.get(&one.status.map.name);
         let consequences = consequences.map(Vec::as_slice).unwrap_or_default();
         cluster(&mut out, &one.status, failover.as_ref(), &groups, consequences)?;
@@ -204,12 +210,11 @@ pub fn cluster(
         let role = if pd.leads { "leader" } else { "standby" };
         writeln!(out, "  pd {}: {}, {role}", pd.name, up(pd.alive))?;
     }
-    for line in
-        [namespace::status_lines(map), group_lines.to_vec(), home_status::homes(status)].concat()
+    for line in [namespace::status_lines(map), group_lines.to_vec(), homes::homes(status)].concat()
     {
         writeln!(out, "  {line}")?;
     }
-    for line in failover.into_iter().flat_map(|it| home_status::automatic(it, map.cluster)) {
+    for line in failover.into_iter().flat_map(|it| homes::automatic(it, map.cluster)) {
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {

@@ -5,10 +5,11 @@ mod lenient;
 #[cfg(all(test, feature = "lab"))]
 mod reference;
 
-use crate::admin::home;
 use crate::admin::operations;
+use crate::admin::regions::home;
+use crate::admin::regions::{census, lag, link, verify};
 use crate::admin::{backup, export, restore};
-use crate::admin::{census, cert, lag, link, member, namespace, status, topology, user, verify};
+use crate::admin::{cert, member, namespace, status, topology, user};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
 use crate::logging::{Kind, LogArgs};
@@ -74,7 +75,7 @@ pub enum Command {
     /// It brings back clusters that were cut off, wiped, restored or fenced, and moves no home.
     /// Before a step that can lose an acknowledged write, such as a failover, it stops and names
     /// the choice. That, and a step that changes nothing, end it with exit code 1.
-    Recover(crate::admin::recover::RecoverArgs),
+    Recover(crate::admin::regions::recover::RecoverArgs),
     /// List, pause, rewind, fully sync, fence, add and remove links, and rejoin a cluster.
     Link(link::LinkArgs),
     /// List, drain, replace and remove nodes and other members.
@@ -97,11 +98,11 @@ pub enum Command {
     /// It saves the writes that were cut off, rewinds the old home and switches back.
     Failback(home::FailbackArgs),
     /// Apply the writes that a failover cut off and a failback saved.
-    CutOff(crate::admin::cut_off::CutOffArgs),
+    CutOff(crate::admin::regions::cut_off::CutOffArgs),
     /// List, set and delete the ACL users of Redis clients.
     User(user::UserArgs),
     /// Compare the functions, indexes and users of clusters, and resolve conflicts.
-    Definitions(crate::admin::definitions::DefinitionsArgs),
+    Definitions(crate::admin::regions::definitions::DefinitionsArgs),
     /// Delete keys by prefix, key range or time range.
     Clean(Box<crate::admin::clean::CleanArgs>),
     /// Take a backup, write a continuous archive, or verify either.
@@ -190,13 +191,13 @@ impl Command {
 
     pub fn run(self) -> anyhow::Result<ExitCode> {
         match self {
-            Command::Node(args) => node::run(args, crate::admin::outlook::before_repair),
+            Command::Node(args) => node::run(args, crate::admin::regions::outlook::before_repair),
             Command::Pd(args) => pd::run(args),
             Command::Syncer(args) => syncer::run(args),
             Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),
             Command::Lag(args) => lag::run(args),
-            Command::Recover(args) => crate::admin::recover::run(&args),
+            Command::Recover(args) => crate::admin::regions::recover::run(&args),
             Command::Link(args) => link::run(args),
             Command::Member(args) => member::run(args),
             Command::Namespace(args) => namespace::run(args),
@@ -204,9 +205,9 @@ impl Command {
             Command::Switchover(args) => home::switchover(args),
             Command::Failover(args) => home::failover(args),
             Command::Failback(args) => home::failback(args),
-            Command::CutOff(args) => crate::admin::cut_off::run(&args),
+            Command::CutOff(args) => crate::admin::regions::cut_off::run(&args),
             Command::User(args) => user::run(args),
-            Command::Definitions(args) => crate::admin::definitions::run(args),
+            Command::Definitions(args) => crate::admin::regions::definitions::run(args),
             Command::Clean(args) => crate::admin::clean::run(&args),
             Command::Backup(args) => backup::run(*args),
             Command::Restore(args) => restore::run(*args),

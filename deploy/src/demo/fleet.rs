@@ -4,10 +4,11 @@
 use super::layout::{Cluster, Layout, Process};
 use super::routes::Routes;
 use super::{added, files, reserved, witness};
+use crate::admin::find;
+use crate::admin::regions::link_summary;
 use crate::admin::state::{
     ClientFiles, ClusterState, DemoState, NodeState, PdState, StateFile, SyncerState,
 };
-use crate::admin::{find, link_summary};
 use crate::exit::{self, Exit};
 use anyhow::Context;
 use flotilla_base::clock::OFFSET_FILE_VARIABLE;

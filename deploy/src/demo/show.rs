@@ -2,7 +2,8 @@
 
 use super::fleet::Fleet;
 use super::layout::{Cluster, Layout};
-use crate::admin::{link_summary, status};
+use crate::admin::regions::link_summary;
+use crate::admin::status;
 use flotilla_chaos::process::State;
 use flotilla_topology::api::ClusterStatus;
 use std::fmt::Write;

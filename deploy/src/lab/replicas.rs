@@ -1,7 +1,7 @@
 //! Collects a digest from every replica of every group, for the `replicas_equal` checker.
 
 use crate::admin::find::{self, Known};
-use crate::admin::verify::ask::DigestClient;
+use crate::admin::regions::verify::ask::DigestClient;
 use anyhow::{Context, Result};
 use flotilla_chaos::checkers::replicas_equal::ReplicaDigest;
 use flotilla_net::tls::Tls;

@@ -1,9 +1,9 @@
 //! Implements the chaos harness's `World` trait on top of the demo's processes and network.
 
-use crate::admin::census::{self, Counted};
 use crate::admin::find::{self, Known};
-use crate::admin::link_summary;
-use crate::admin::verify::{self, Scope, Verdict};
+use crate::admin::regions::census::{self, Counted};
+use crate::admin::regions::link_summary;
+use crate::admin::regions::verify::{self, Scope, Verdict};
 use crate::demo::fleet::Fleet;
 use crate::demo::layout::{DemoSpec, Layout, PORTS};
 use crate::exit::{self, Exit};

@@ -5,9 +5,9 @@
 
 use crate::admin::hints::Hints;
 use crate::admin::nodes;
-use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
+use crate::admin::regions::outlook::Outlook;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;

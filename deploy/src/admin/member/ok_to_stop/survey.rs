@@ -1,7 +1,8 @@
 //! Collects what `ok-to-stop` decides by: the status of the clusters, and the state of their voters.
 
 use crate::admin::find::{self, Answers, ClusterReport, Known};
-use crate::admin::{fresh, home_status};
+use crate::admin::fresh;
+use crate::admin::status::homes;
 use flotilla_failover::status::{FailoverStatus, VoterStatus};
 use flotilla_failover::timing::LEASE_MS;
 use flotilla_net::http_client;
@@ -78,7 +79,7 @@ async fn voters_at(report: &ClusterReport) -> Option<FailoverStatus> {
     struct Overview {
         failover: FailoverStatus,
     }
-    if let Some(status) = home_status::status_of(report).await {
+    if let Some(status) = homes::status_of(report).await {
         return Some(status);
     }
     for pd in &report.known.http {

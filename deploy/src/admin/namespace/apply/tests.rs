@@ -10,8 +10,8 @@ use flotilla_topology::policy::{FormatLevel, NamespaceOptions};
 use serde_json::json;
 
 const LINKED: &str = concat!(
-    include_str!("../../../examples/two-regions.toml"),
-    include_str!("../../../examples/witness-site.toml")
+    include_str!("../../../../examples/two-regions.toml"),
+    include_str!("../../../../examples/witness-site.toml")
 );
 const JOBS: &str = "name = 'jobs'\npartitions = 2\nhome = 'virginia'\nfailover = 'automatic'";
 const AUTOMATE: &str = "set the policy of `jobs` in `virginia`: --auto";
@@ -180,7 +180,7 @@ fn only_a_database_gets_a_home_after_its_creation() {
 
 #[test]
 fn a_stretched_cluster_gets_one_copy_that_is_not_synced() {
-    let plan = World::new(include_str!("../../../examples/stretched.toml"), "name = 'a'").plan();
+    let plan = World::new(include_str!("../../../../examples/stretched.toml"), "name = 'a'").plan();
     assert_eq!(plan.steps.len(), 1);
     assert!(matches!(&plan.steps[0].action, Action::Create { spec, .. } if !spec.synced));
 }

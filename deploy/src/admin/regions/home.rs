@@ -1,8 +1,9 @@
 //! `flotilla switchover`, `failover`, `failback`, `namespace home` and `link rejoin`: their flags
 //! and their output. The procedures are in `pd/procedures`.
 
-use crate::admin::recover::fence;
-use crate::admin::{definitions, pds};
+use crate::admin::pds;
+use crate::admin::regions::definitions;
+use crate::admin::regions::recover::fence;
 use crate::exit::Exit;
 use crate::progress::Progress;
 use crate::serve;

@@ -1,7 +1,7 @@
 //! The check before `flotilla namespace create --from-peers`, and `flotilla namespace end-loading`.
 
-use crate::admin::outlook::Outlook;
 use crate::admin::pds::{self, Operator};
+use crate::admin::regions::outlook::Outlook;
 use crate::serve;
 use clap::Args;
 use flotilla_topology::regions::NotFilled;

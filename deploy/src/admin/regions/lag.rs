@@ -2,8 +2,8 @@
 //! link is not live.
 
 use crate::admin::find::{self, ClusterArgs, ClusterReport};
-use crate::admin::link_summary::{self, LinkSummary};
-use crate::admin::safe_time;
+use crate::admin::regions::link_summary::{self, LinkSummary};
+use crate::admin::status::safe_time;
 use crate::admin::table::columns;
 use crate::serve::{self, Stop};
 use clap::Args;

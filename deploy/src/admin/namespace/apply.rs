@@ -7,9 +7,10 @@ mod plan;
 mod tests;
 
 use crate::admin::hints::Hints;
-use crate::admin::home::{self, Terminal};
+use crate::admin::pds;
+use crate::admin::regions::home::{self, Terminal};
 use crate::admin::state::StateFile;
-use crate::admin::{home_status, pds};
+use crate::admin::status::homes;
 use crate::exit::{self, Exit};
 use crate::serve;
 use anyhow::{Context, ensure};
@@ -125,11 +126,11 @@ async fn observe(site: &Site, clusters: &Clusters) -> Observed {
     let mut snapshot = clusters.ask(site.topology.clusters.iter().map(|it| it.id)).await;
     let mut policies = Vec::new();
     for (id, status) in &snapshot.statuses {
-        if !home_status::may_have_policies(&status.map) {
+        if !homes::may_have_policies(&status.map) {
             continue;
         }
         let answer = match clusters.pds(*id) {
-            Ok(pds) => home_status::ask(*id, &pds).await,
+            Ok(pds) => homes::ask(*id, &pds).await,
             Err(_) => None,
         };
         match answer {

@@ -1,6 +1,6 @@
 //! Shows safe times in `flotilla status` and `flotilla lag`.
 
-use crate::admin::link_summary::long;
+use crate::admin::regions::link_summary::long;
 use crate::admin::table::columns;
 use chrono::{DateTime, SecondsFormat};
 use flotilla_base::clock;

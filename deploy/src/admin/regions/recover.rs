@@ -9,7 +9,8 @@ mod step;
 mod tests;
 
 use crate::admin::find::{ClusterArgs, Known};
-use crate::admin::{fresh, home, pds};
+use crate::admin::regions::home;
+use crate::admin::{fresh, pds};
 use crate::exit::{self, Exit};
 use crate::serve;
 use anyhow::{bail, ensure};

@@ -5,11 +5,11 @@
 //! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
 use crate::admin::find::{self, ClusterArgs};
-use crate::admin::home;
-use crate::admin::link_summary::{self, LinkSummary};
-use crate::admin::outlook::Outlook;
 use crate::admin::pds::{Operator, print_plan};
 use crate::admin::questions;
+use crate::admin::regions::home;
+use crate::admin::regions::link_summary::{self, LinkSummary};
+use crate::admin::regions::outlook::Outlook;
 use crate::admin::table::columns;
 use crate::serve;
 use clap::{Args, Subcommand};
