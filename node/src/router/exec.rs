@@ -13,7 +13,7 @@ use crate::router::barrier::BARRIER_DEADLINE;
 use crate::router::claims::is_claimable;
 use crate::router::replan::retired;
 use crate::router::retry::{Decision, Retry};
-use crate::router::split::Part;
+use crate::router::scatter::Part;
 use crate::router::{RETRY_PAUSE_MAX, Router, RoutingTable, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
 use bytes::Bytes;

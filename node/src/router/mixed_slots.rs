@@ -5,7 +5,7 @@
 //! already refused. A group's leader counts the scripts whose undeclared keys mix slots.
 
 use crate::router::Router;
-use crate::router::split::place;
+use crate::router::scatter::place;
 use crate::server::SessionView;
 use bytes::Bytes;
 use flotilla_eval::colocation::needs_all_slots;

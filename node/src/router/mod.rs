@@ -9,7 +9,7 @@
 //!   also rejected, and retried after it.
 //! * Every reply from a group passes `BatchLimits::admit` before anything else is awaited.
 //! * A blocked client that a batch wakes sees the batch's earlier writes to other groups
-//!   (`split::Plan`).
+//!   (`scatter::Plan`).
 //! * Only commands that were definitely not applied are retried, for up to [`RETRY_DEADLINE`].
 //! * A multi-key command that spans groups is split if its table entry allows it: each part is
 //!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
@@ -44,7 +44,7 @@ mod replan;
 mod replica_reads;
 mod retry;
 mod routes;
-mod split;
+mod scatter;
 pub(crate) mod split_gates;
 #[cfg(test)]
 mod tests;
@@ -70,7 +70,7 @@ pub use wait::POLLS_FORWARDED_MAX;
 use crate::config::Config;
 use crate::router::barrier::Barriers;
 use crate::router::leaders::Leaders;
-use crate::router::split::{Part, Plan, Work};
+use crate::router::scatter::{Part, Plan, Work};
 use crate::router::transact::{Replying, no_map};
 use crate::router::write_batching::WriteBatcher;
 use crate::server::discovery::{Directory, Writability};
@@ -197,7 +197,7 @@ impl Router {
             return None;
         }
         self.admit(session.namespace, command).ok()?;
-        split::place(map, session, command.keys()).ok().map(|(group, _)| group)
+        scatter::place(map, session, command.keys()).ok().map(|(group, _)| group)
     }
 
     /// The reply deadline of a command that starts now.

@@ -10,7 +10,7 @@
 //!   without waiting for the other parents.
 
 use crate::router::exec::try_again;
-use crate::router::split::Plan;
+use crate::router::scatter::Plan;
 use crate::router::transact::no_map;
 use crate::router::{Router, RoutingTable};
 use crate::server::{BatchLimits, ClientPort, SessionView};

@@ -8,7 +8,7 @@ use crate::router::leaders::{
 };
 use crate::router::replan::retired;
 use crate::router::retry::may_wait_on;
-use crate::router::split::{check_keyless, place};
+use crate::router::scatter::{check_keyless, place};
 use crate::router::{RETRY_DEADLINE, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router, Target};
 use crate::server::{BatchLimits, ClientPort, Deadline, FOREIGN_GROUP, SessionView};
 use bytes::Bytes;

@@ -12,7 +12,7 @@
 //! * Polls use separate connections between nodes, so they do not crowd out other calls.
 
 use crate::router::exec::{key_locked, moved_to};
-use crate::router::split::owner;
+use crate::router::scatter::owner;
 use crate::router::{RETRY_PAUSE_MIN, Router, Target, cross_slot};
 use crate::server::{BlockedClient, SessionView};
 use bytes::Bytes;

@@ -8,7 +8,7 @@
 
 use crate::router::Router;
 use crate::router::commands::flush::GROUPS_AT_ONCE;
-use crate::router::split::group_of;
+use crate::router::scatter::group_of;
 use crate::router::transact::no_map;
 use crate::server::{BatchLimits, Deadline, SessionView, unknown_outcome};
 use flotilla_base::clock::wall_ms;

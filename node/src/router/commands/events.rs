@@ -8,7 +8,7 @@
 
 use super::definitions::pd_session;
 use crate::router::Router;
-use crate::router::split::group_of;
+use crate::router::scatter::group_of;
 use crate::router::transact::no_map;
 use crate::server::{ClientPort, SessionView, unknown_outcome};
 use flotilla_eval::admission::require;

@@ -6,7 +6,7 @@
 //! Other commands that span groups are dispatched from here to `flush`, `transfer` and `migrate`.
 
 use crate::router::Router;
-use crate::router::split::group_of;
+use crate::router::scatter::group_of;
 use crate::server::{BatchLimits, ClientPort, SessionView};
 use flotilla_eval::{
     ConflictOptions, ScanOptions, newest_conflicts, slot_of_pattern, too_many_keys,

@@ -2,7 +2,7 @@
 //! key-value layer, which merges the pages of all groups if it must.
 
 use crate::router::Router;
-use crate::router::split::group_of;
+use crate::router::scatter::group_of;
 use crate::router::transact::no_map;
 use crate::server::{BatchLimits, ClientPort, SessionView};
 use bytes::Bytes;

@@ -13,7 +13,7 @@
 
 use crate::router::Router;
 use crate::router::commands::keyspace::database_of;
-use crate::router::split::place;
+use crate::router::scatter::place;
 use crate::server::{ClientPort, SessionView, unknown_outcome};
 use bytes::Bytes;
 use flotilla_base::integer::parse_integer;

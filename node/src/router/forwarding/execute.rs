@@ -5,7 +5,7 @@ use super::not_applied;
 use super::order::{Effect, Sequel, sequels};
 use crate::router::Router;
 use crate::router::exec::{key_locked, not_reached, unknown};
-use crate::router::split::{KEYLESS_SLOT, group_of};
+use crate::router::scatter::{KEYLESS_SLOT, group_of};
 use crate::router::transact::Replying;
 use crate::server::forwarding::watches_reply;
 use crate::server::{

@@ -11,7 +11,7 @@
 use super::execute::outcome_of;
 use super::send::Exchanged;
 use super::{HOME_WAIT_MAX, Obstacle, is_abandoned, not_applied};
-use crate::router::split::place;
+use crate::router::scatter::place;
 use crate::router::{RETRY_PAUSE_MAX, Router};
 use crate::server::SessionView;
 use crate::server::forwarding::{HomeRequest, is_message};

@@ -2,7 +2,7 @@
 //! the cluster port's redirections show where a request went.
 
 use super::*;
-use crate::router::split::group_of;
+use crate::router::scatter::group_of;
 use crate::router::tests::{command, leaderless, session};
 use crate::server::{Backend, FOREIGN_GROUP};
 use bytes::Bytes;
