@@ -1,5 +1,4 @@
-//! Peer clusters: their records, their status (live, fenced or returning), and the operator
-//! commands on links.
+//! Peer clusters: their status (live, fenced or returning), and the operator commands on links.
 //!
 //! A peer comes from the topology file, which is read at startup, or is added at runtime (`add`).
 //! Invariants:
@@ -14,131 +13,17 @@
 //! * Every operation is safe to repeat. A dry run returns the same output and changes nothing.
 
 mod add;
+mod record;
 mod rejoin;
 
-use super::durable::{Durable, LoadError};
-use super::spared::SparedRecord;
+pub use record::{Gone, PeerRecord, merged, mesh_version};
+
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
-use flotilla_topology::ids::{ClusterId, Incarnation};
-use flotilla_topology::policy::FormatLevel;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Action;
-use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// A peer, as it is stored.
-#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct PeerRecord {
-    /// As in the map.
-    #[serde(flatten)]
-    pub peer: PeerCluster,
-    /// Added while PD ran, and not in the topology file.
-    #[serde(default)]
-    pub added: bool,
-    /// Why it is no peer at present.
-    #[serde(default)]
-    pub gone: Option<Gone>,
-    /// Fenced clusters of which it was sent what we have since it fenced them, too.
-    #[serde(default)]
-    pub levelled: BTreeSet<ClusterId>,
-    /// The version of its mesh then; 0 if it does not tell.
-    #[serde(default)]
-    pub levelled_mesh: u64,
-    /// The last of its lives that was heard of; 0 if none was.
-    #[serde(default)]
-    pub life: Incarnation,
-    /// Its format level; `None` until a syncer has heard from it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub level: Option<FormatLevel>,
-    /// Its last fence was that of an automatic failover, so it may rejoin without an operator.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub may_return: bool,
-    /// The `merge_epoch` of the last `link merge`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub operator_merge: Option<u64>,
-    /// What the fence of an automatic failover leaves out.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub spared: Option<SparedRecord>,
-    /// The takeovers from it since that fence that lost no acknowledged write.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub lossless: Vec<flotilla_topology::api::LosslessTakeover>,
-}
-
-/// Why a cluster is no peer any more.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Gone {
-    /// An operator removed it: only an operator brings it back.
-    Removed,
-    /// The topology file gives its name to another cluster. Former versions also wrote it when the
-    /// file did not list the cluster.
-    Unlisted,
-}
-
-impl PeerRecord {
-    /// It is a peer again, without any of its standing.
-    fn comes_back(&mut self) {
-        self.gone = None;
-        self.may_return = false;
-        self.peer.standing = Standing::Fenced;
-        self.peer.paused = false;
-    }
-}
-
-/// What is stored, brought up to date with the topology file. `first` if nothing was ever stored: a
-/// peer that comes later than the cluster itself begins with the full state.
-pub fn merged(
-    stored: &BTreeMap<ClusterId, PeerRecord>,
-    file: &[PeerCluster],
-    first: bool,
-) -> Result<BTreeMap<ClusterId, PeerRecord>, LoadError> {
-    let mut all = stored.clone();
-    for record in all.values_mut() {
-        let Some(listed) = file.iter().find(|listed| listed.id == record.peer.id) else {
-            let replaced = file.iter().any(|listed| listed.name == record.peer.name);
-            if replaced && record.gone.is_none() && !record.added {
-                record.gone = Some(Gone::Unlisted);
-            }
-            continue;
-        };
-        record.peer.name.clone_from(&listed.name);
-        record.peer.syncers.clone_from(&listed.syncers);
-        record.peer.rtt_ms = listed.rtt_ms;
-        record.added = false;
-        if record.gone == Some(Gone::Unlisted) {
-            record.comes_back();
-        }
-    }
-    for listed in file.iter().filter(|listed| !stored.contains_key(&listed.id)) {
-        let peer = PeerCluster { merge_epoch: u64::from(!first), ..listed.clone() };
-        let record = PeerRecord { peer, ..PeerRecord::default() };
-        all.insert(listed.id, record);
-    }
-    let mut names = BTreeMap::new();
-    for record in all.values().filter(|record| record.gone.is_none()) {
-        if let Some(twin) = names.insert(&record.peer.name, record.peer.id) {
-            return Err(LoadError::Peers(format!(
-                "a cluster in the topology file and a peer added at runtime are both called `{}` \
-                 (clusters {twin} and {}): rename the one in the file",
-                record.peer.name, record.peer.id
-            )));
-        }
-    }
-    Ok(all)
-}
-
-/// The version of `new`'s mesh, when `old` was before.
-pub fn mesh_version(old: &Durable, new: &Durable) -> u64 {
-    let mesh = |durable: &Durable| {
-        let spared = |id| durable.peers[&id].spared.clone();
-        Vec::from_iter(durable.present_peers().map(|it| (it.id, it.standing, spared(it.id))))
-    };
-    let (before, now) = (mesh(old), mesh(new));
-    // A store from before there were versions has peers and no version.
-    let unnumbered = old.counters.mesh == 0 && !now.is_empty();
-    old.counters.mesh + u64::from(before != now || unnumbered)
-}
 
 impl State {
     /// An operator does something with a link, or asks what it would do.
@@ -161,8 +46,8 @@ impl State {
         Ok(Done::Plan { lines, done: !dry_run })
     }
 
-    /// Links as operators see them. A merge counts from when it is asked for, not from when its syncer has
-    /// heard of that and begun: who asks for one and then waits for `live` has waited for its end.
+    /// Links as operators see them. A full sync is shown from its request on, so an operator who
+    /// requests one and then waits for `live` has waited for its end.
     pub(super) fn links_shown(&self) -> Vec<LinkStatus> {
         let mut links = self.links();
         for link in &mut links {
@@ -178,7 +63,7 @@ impl State {
         links
     }
 
-    /// A returning peer that has merged what we have, and is served by the logs again, is live.
+    /// A returning peer is live once it has merged this cluster's data, and is served from the logs.
     pub(super) fn notice_returned(&mut self) {
         if !self.durable.present_peers().any(|peer| peer.standing == Standing::Returning) {
             return;
