@@ -7,7 +7,8 @@
 use crate::cluster::{Cluster, GROUPS_AT_ONCE, groups_of, is_retired, unexpected};
 use crate::error::{Error, Result};
 use crate::log::GROUP_TIMEOUT;
-use flotilla_group::messages::backup::{Answer, Position, SplitGate, SplitState, SplitStep, Step};
+use flotilla_group::messages::backup::{Answer, Position, Step};
+use flotilla_group::messages::split::{SplitGate, SplitState, SplitStep};
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::SlotRange;

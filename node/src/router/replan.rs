@@ -14,7 +14,7 @@ use crate::router::scatter::Plan;
 use crate::router::transact::no_map;
 use crate::router::{Router, RoutingTable};
 use crate::server::{BatchLimits, ClientPort, SessionView};
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, SplitRole};

@@ -4,7 +4,7 @@
 //! whether its children already take writes.
 
 use crate::router::RoutingTable;
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::WriteMark;
 use flotilla_group::replica::Group;

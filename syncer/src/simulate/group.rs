@@ -8,10 +8,9 @@ use flotilla_engine::meta::GroupMeta;
 use flotilla_engine::tablet::TabletId;
 use flotilla_group::context::GroupContext;
 use flotilla_group::leader::{Leader, LeaderClock, Work};
-use flotilla_group::messages::backup::{
-    Answer, Destination, SplitGate, SplitStep, Step, split_destination,
-};
+use flotilla_group::messages::backup::{Answer, Step};
 use flotilla_group::messages::exec;
+use flotilla_group::messages::split::{Destination, SplitGate, SplitStep, split_destination};
 use flotilla_group::messages::transaction::Ask;
 use flotilla_group::proposer::{EntryOutcome, Proposal, Proposer};
 use flotilla_group::sync::incomplete::LossNote;

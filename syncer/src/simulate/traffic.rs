@@ -8,7 +8,7 @@ use crate::learner::learned::Position;
 use crate::local::Failure;
 use crate::outbound::shipper;
 use flotilla_group::leader::Work;
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_group::messages::sync::{AckedPosition, Answer, BatchResult};
 use flotilla_group::sync::cursor;
 use flotilla_model::keys;

@@ -5,7 +5,8 @@
 
 use super::{Replay, add, delete_all};
 use crate::error::Result;
-use flotilla_group::messages::backup::{Destination, SAVED_KINDS, split_destination};
+use flotilla_group::messages::backup::SAVED_KINDS;
+use flotilla_group::messages::split::{Destination, split_destination};
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys;
 use flotilla_model::view::Rows;

@@ -3,7 +3,7 @@
 //! PD knows only the compressed size of a group. Rows of one kind are in the order of their slots,
 //! though, so the slots that are done show how much of that kind is left.
 
-use flotilla_group::messages::backup::{CopyCheckpoint, Destination, split_destination};
+use flotilla_group::messages::split::{CopyCheckpoint, Destination, split_destination};
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys;
 use flotilla_topology::api::SplitProgress;

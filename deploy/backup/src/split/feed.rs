@@ -8,8 +8,9 @@
 
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;
-use flotilla_group::messages::backup::{
-    Call, CopyCheckpoint, Destination, Position, SplitStep, Step, split_destination_under,
+use flotilla_group::messages::backup::{Call, Position, Step};
+use flotilla_group::messages::split::{
+    CopyCheckpoint, Destination, SplitStep, split_destination_under,
 };
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::Row;

@@ -22,7 +22,8 @@ pub use stop::stop_at;
 use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use copy::Copier;
-use flotilla_group::messages::backup::{Answer, CopyCheckpoint, Position, SplitStep, Step};
+use flotilla_group::messages::backup::{Answer, Position, Step};
+use flotilla_group::messages::split::{CopyCheckpoint, SplitStep};
 use flotilla_topology::api::{
     ClusterMap, OperationState, SchedulePlan, SplitProgress, SplitRequest,
 };

@@ -1,8 +1,9 @@
 //! Fuzz targets for the requests and the row of splits.
 
-use crate::messages::backup::{
-    Answer, Call, CopyCheckpoint, CopyLoss, CopyRun, Hold, Inheritance, Lineage, Position, Seal,
-    SplitGate, SplitRecord, SplitState, SplitStep, Step,
+use crate::messages::backup::{Answer, Call, Hold, Position, Step};
+use crate::messages::split::{
+    CopyCheckpoint, CopyLoss, CopyRun, Inheritance, Lineage, Seal, SplitGate, SplitRecord,
+    SplitState, SplitStep,
 };
 use crate::sync::succession::Succession;
 use flotilla_base::fuzz::Target;

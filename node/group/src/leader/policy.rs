@@ -6,7 +6,8 @@
 //! A leader that is still at level 1 also refuses level-2 effects from other clusters.
 
 use super::{Leader, LeaderClock, Work};
-use crate::messages::backup::{Progress, SplitRecord};
+use crate::messages::backup::Progress;
+use crate::messages::split::SplitRecord;
 use crate::messages::transaction::Ask;
 use crate::proposer::JobId;
 use flotilla_eval::admission::has_level_for;

@@ -12,9 +12,9 @@ mod synced;
 mod tests;
 
 use super::{Leader, LeaderClock};
-use crate::messages::backup::{
-    Answer, CopyLoss, Hold, InPlaceRun, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep,
-    inherited_rows,
+use crate::messages::backup::{Answer, Hold, InPlaceRun};
+use crate::messages::split::{
+    CopyLoss, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep, inherited_rows,
 };
 use crate::proposer::Proposal;
 use crate::sync::incomplete::tombstones::LostTombstones;

@@ -5,22 +5,17 @@
 
 mod deletion;
 mod in_place;
-mod split;
 mod state;
 mod step;
 
 pub use deletion::DeletionNote;
 pub use in_place::{COUNTED_KEYS_MAX, InPlaceRun, InPlaceStep};
 pub(crate) use in_place::{decode_staged, encode_staged};
-pub(crate) use split::record::{CopyLoss, CopyRun, Inheritance, Seal, SplitRecord};
-pub use split::rows::{Destination, split_destination, split_destination_under, split_rows};
-pub(crate) use split::rows::{copied_ranges, inherited_rows};
-pub use split::succession::Succession;
-pub use split::{CopyCheckpoint, Lineage, SplitGate, SplitState, SplitStep};
 pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
 pub use step::{Definitions, Step};
 
 use super::exec::NAME_BYTES_MAX;
+use super::split::SplitState;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, WireValue, wire};
 use flotilla_model::entry::SequenceGuard;

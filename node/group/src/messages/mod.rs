@@ -11,6 +11,7 @@ pub mod marks;
 pub mod recorded;
 pub mod relay;
 pub mod script;
+pub mod split;
 pub mod sync;
 pub mod ticket;
 pub mod token;

@@ -10,7 +10,7 @@
 //! * An entry that cannot be decoded stops the replica, which would otherwise diverge silently.
 //! * The entry that starts a rewind is written only after a checkpoint of the state before it.
 
-use crate::messages::backup::SplitRecord;
+use crate::messages::split::SplitRecord;
 use crate::replica::backup::BackupFlags;
 use crate::replica::checkpoints::{RewindCheckpoints, expects_rewind, rewind_started_by};
 use crate::replica::feed::Feed;

@@ -1,6 +1,7 @@
 //! What a replica's applied state says about archives, restores and splits.
 
-use crate::messages::backup::{CopyLoss, Hold, InPlaceRun, Progress, SplitGate, SplitRecord};
+use crate::messages::backup::{Hold, InPlaceRun, Progress};
+use crate::messages::split::{CopyLoss, SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::Rows;

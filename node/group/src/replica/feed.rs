@@ -7,9 +7,9 @@
 //!   index first therefore finds everything up to it, or learns of a gap.
 //! * Keys are never skipped silently: a page that may lack one has `keys_lost` set.
 
-use crate::messages::backup::SplitGate;
 use crate::messages::feed::{FeedCursor, FeedPage, FeedRead};
 use crate::messages::recorded::ReplyLookup;
+use crate::messages::split::SplitGate;
 use crate::replica::Group;
 use crate::replica::recorded::RecordedReplies;
 use crate::replica::ring::Ring;

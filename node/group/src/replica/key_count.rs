@@ -1,7 +1,7 @@
 //! Counts the keys of a replica's applied state, without asking the leader.
 
 use crate::context::eval_context;
-use crate::messages::backup::SplitGate;
+use crate::messages::split::SplitGate;
 use crate::replica::Group;
 use bytes::Bytes;
 use flotilla_engine::rows::FrozenRows;

@@ -7,8 +7,8 @@
 //! must not reappear.
 
 use crate::context::eval_context;
-use crate::messages::backup::SplitGate;
 use crate::messages::exec::{Barrier, REPLY_BYTES_MAX};
+use crate::messages::split::SplitGate;
 use crate::replica::{AppliedState, Group};
 use bytes::Bytes;
 use flotilla_base::threads::may_block;

@@ -3,7 +3,8 @@
 use super::{AppliedState, Group};
 use crate::leader::Work;
 use crate::leader::split::shows_swap;
-use crate::messages::backup::{CopyLoss, Lineage, SplitGate, SplitRecord, SplitStep, Step};
+use crate::messages::backup::Step;
+use crate::messages::split::{CopyLoss, Lineage, SplitGate, SplitRecord, SplitStep};
 use crate::messages::transaction::Ask;
 use crate::sync::succession::Succession;
 use flotilla_topology::api::{SplitOrder, SplitRole};

@@ -18,8 +18,8 @@
 //! of a namespace that was created again have other ids.
 
 use crate::context::GroupContext;
-use crate::messages::backup::SplitRecord;
 use crate::messages::marks::{Arrival, ArrivalRequest};
+use crate::messages::split::SplitRecord;
 use crate::messages::sync::VECTOR_MAX;
 use crate::messages::token::WriteMark;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};

@@ -23,7 +23,7 @@
 //! The parent's cursor stays. It stands in for the children that have none yet, and vouches for the
 //! parent's tokens.
 
-pub use crate::messages::backup::Succession;
+pub use crate::messages::split::Succession;
 
 use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::{self, Cursor, SourceGroup};

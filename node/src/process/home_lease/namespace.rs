@@ -6,7 +6,7 @@ use flotilla_base::clock::wall_ms;
 use flotilla_failover::lease::{Holder, Lease};
 use flotilla_failover::messages::{LeaseRequest, LedGroup, Terms};
 use flotilla_failover::policy::Guard;
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::home::guard::{GuardReport, Guarded};
 use flotilla_group::sync::home::notice::{Notice, NoticeRequest};

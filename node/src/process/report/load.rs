@@ -5,7 +5,7 @@ use super::mixed_slots::Window;
 use crate::process::disk::Disk;
 use crate::process::groups::{GroupKeeper, snapshots};
 use flotilla_base::ticks::next_tick;
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_script::CallKind;
 use flotilla_topology::api::{GroupLoad, IncompleteGroup, LongScript, NodeLoad, SentSnapshot};
 use flotilla_topology::ids::{GroupId, ReplicaId};

@@ -2,7 +2,8 @@
 //! be deleted, and whether its store has missed a swap.
 
 use crate::router::RoutingTable;
-use flotilla_group::messages::backup::{Hold, SplitGate};
+use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_topology::api::SplitReport;
 use flotilla_topology::policy::SplitPhase;
 use std::time::Duration;

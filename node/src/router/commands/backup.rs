@@ -12,10 +12,10 @@ use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SPLIT_SESSION_MIN, SplitGate,
-    SplitState, SplitStep, Step, split_rows,
+    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SPLIT_SESSION_MIN, Step,
 };
 use flotilla_group::messages::exec::Outcome;
+use flotilla_group::messages::split::{SplitGate, SplitState, SplitStep, split_rows};
 use flotilla_group::messages::transaction::Ask;
 use flotilla_group::replica::Group;
 use flotilla_group::replica::checkpoints::{KeptRows, RewindCheckpoints};

@@ -5,9 +5,9 @@ use super::super::world::{Broken, Step, World};
 use super::At;
 use bytes::Bytes;
 use flotilla_group::context::GroupContext;
-use flotilla_group::messages::backup::{
-    Answer, CopyCheckpoint, Destination, Position, SplitState, SplitStep, split_destination,
-    split_rows,
+use flotilla_group::messages::backup::{Answer, Position};
+use flotilla_group::messages::split::{
+    CopyCheckpoint, Destination, SplitState, SplitStep, split_destination, split_rows,
 };
 use flotilla_model::Parts;
 use flotilla_model::entry::{Entry, RowOp};

@@ -3,7 +3,7 @@
 use super::super::world::{Step, World};
 use super::At;
 use super::copy::Feed;
-use flotilla_group::messages::backup::{SplitGate, SplitStep};
+use flotilla_group::messages::split::{SplitGate, SplitStep};
 use flotilla_topology::api::{Home, SplitOrder, SplitRole};
 use flotilla_topology::ids::Epoch;
 

@@ -3,7 +3,7 @@
 use super::super::group::SimGroup;
 use super::super::link::Route;
 use super::super::world::World;
-use flotilla_group::messages::backup::SplitGate;
+use flotilla_group::messages::split::SplitGate;
 use flotilla_topology::api::SplitRole;
 
 impl World {

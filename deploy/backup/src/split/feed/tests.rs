@@ -1,6 +1,7 @@
 use super::{BATCH_BYTES, Child, Feed, FeedError, slowest};
 use bytes::Bytes;
-use flotilla_group::messages::backup::{Call, CopyCheckpoint, Position, SplitStep, Step};
+use flotilla_group::messages::backup::{Call, Position, Step};
+use flotilla_group::messages::split::{CopyCheckpoint, SplitStep};
 use flotilla_model::entry::RowOp;
 use flotilla_model::keys;
 use flotilla_topology::ids::{GroupId, LogId};

@@ -3,9 +3,10 @@
 use crate::leader::Work;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::leader::home::LeaseState;
-use crate::messages::backup::{Hold, SplitGate, SplitStep, Step};
+use crate::messages::backup::{Hold, Step};
 use crate::messages::exec::Outcome;
 use crate::messages::script::{require_open_home, seal_unrestricted};
+use crate::messages::split::{SplitGate, SplitStep};
 use crate::messages::sync::Answer;
 use crate::messages::transaction::Ask;
 use crate::proposer::EntryOutcome;

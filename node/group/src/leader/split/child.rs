@@ -8,9 +8,10 @@
 
 use super::RETRY;
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::backup::{
-    Answer, CopyCheckpoint, CopyRun, Destination, Hold, Inheritance, Lineage, Position, Seal,
-    SplitGate, SplitRecord, SplitStep, split_destination_under,
+use crate::messages::backup::{Answer, Hold, Position};
+use crate::messages::split::{
+    CopyCheckpoint, CopyRun, Destination, Inheritance, Lineage, Seal, SplitGate, SplitRecord,
+    SplitStep, split_destination_under,
 };
 use bytes::Bytes;
 use flotilla_base::codec::DecodeError;

@@ -6,7 +6,8 @@
 //! * Only a parent with all its rows of the swap's attempt refills a child.
 
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::backup::{Answer, CopyLoss, SplitGate, SplitRecord, copied_ranges};
+use crate::messages::backup::Answer;
+use crate::messages::split::{CopyLoss, SplitGate, SplitRecord, copied_ranges};
 use crate::sync::incomplete::LossNote;
 use flotilla_model::index::Catalog;
 use flotilla_model::view::{Rows, View};

@@ -6,7 +6,8 @@
 //! * A child continues its parent's history, and so keeps its tokens and its counter id.
 
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::backup::{Inheritance, Position};
+use crate::messages::backup::Position;
+use crate::messages::split::Inheritance;
 use crate::messages::sync::AckedPosition;
 use crate::sync::full::import;
 use crate::sync::home::{self, HomeRow, LocalRow};

@@ -6,11 +6,10 @@ mod synced;
 use super::*;
 use crate::leader::Work;
 use crate::leader::blocking::Wait;
+use crate::messages::backup::Position;
 use crate::messages::backup::Step;
-use crate::messages::backup::{
-    CopyCheckpoint, Destination, Position, split_destination, split_rows,
-};
 use crate::messages::exec::Outcome;
+use crate::messages::split::{CopyCheckpoint, Destination, split_destination, split_rows};
 use crate::messages::transaction::Ask;
 use crate::sync::incomplete::LossNote;
 use crate::testing::{GROUP, Solo, command, multi, show};

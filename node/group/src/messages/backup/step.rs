@@ -1,8 +1,8 @@
 //! The steps of archives and restores that go through a group's log.
 
 use super::in_place::InPlaceStep;
-use super::split::SplitStep;
 use super::state::{Hold, Progress};
+use crate::messages::split::SplitStep;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
 use flotilla_eval::LIBRARIES_MAX;

@@ -7,7 +7,7 @@
 
 use super::{HomeRow, LocalRow, Moment, Statement, has_rows};
 use crate::context::GroupContext;
-use crate::messages::backup::SplitRecord;
+use crate::messages::split::SplitRecord;
 use crate::sync::cursor::{self, Cursor, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{self, IncarnationState};

@@ -4,9 +4,9 @@ use super::*;
 use crate::context::GroupContext;
 use crate::fuzz::sample;
 use crate::leader::Work;
-use crate::messages::backup::SplitGate;
-use crate::messages::backup::SplitRecord;
 use crate::messages::marks::{Arrival, ArrivalRequest};
+use crate::messages::split::SplitGate;
+use crate::messages::split::SplitRecord;
 use crate::messages::sync::{Answer, BatchResult, RemoteEffect};
 use crate::messages::token::WriteMark;
 use crate::sync::full::import_request::{

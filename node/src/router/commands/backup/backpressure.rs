@@ -3,7 +3,8 @@
 
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::throttle::Writes;
-use flotilla_group::messages::backup::{Call, SplitStep, Step};
+use flotilla_group::messages::backup::{Call, Step};
+use flotilla_group::messages::split::SplitStep;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -4,7 +4,7 @@
 //! entries that the sequence guard refused.
 
 use super::{Page, Query};
-use crate::messages::backup::{SplitGate, SplitRecord};
+use crate::messages::split::{SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::{Entry, Header, RowOp};
 use flotilla_model::keys::{self, ELEMENT, HEAD, RowKey};

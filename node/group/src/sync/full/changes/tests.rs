@@ -1,5 +1,5 @@
 use super::*;
-use crate::messages::backup::{SplitGate, SplitRecord};
+use crate::messages::split::{SplitGate, SplitRecord};
 use crate::sync::full::compare::{self, Step};
 use crate::sync::full::import_request::SourceWatermark;
 use crate::sync::rollback_detection::Gap;

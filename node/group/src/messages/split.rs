@@ -1,10 +1,15 @@
 //! The steps of a split, and the state that it keeps in a group. They need format level 5.
 
-pub(super) mod record;
-pub(super) mod rows;
-pub(super) mod succession;
+mod record;
+mod rows;
+mod succession;
 
-use super::Position;
+pub(crate) use record::{CopyLoss, CopyRun, Inheritance, Seal, SplitRecord};
+pub use rows::{Destination, split_destination, split_destination_under, split_rows};
+pub(crate) use rows::{copied_ranges, inherited_rows};
+pub use succession::Succession;
+
+use crate::messages::backup::Position;
 use bytes::Bytes;
 use flotilla_base::codec::wire;
 use flotilla_model::entry::RowOp;
