@@ -1,13 +1,13 @@
 //! Follows the committed log of a group, for archives, exports and splits.
 //!
 //! A follower is no member of the group. It pulls applied entries at its own pace, and stores a
-//! [`Hold`] in the group, from which on all replicas retain their logs within the backlog budget.
+//! [`LogHold`] in the group, from which on all replicas retain their logs within the backlog budget.
 
 use crate::cluster::{Cluster, GROUPS_AT_ONCE, LEADER_TIMEOUT, unexpected};
 use crate::error::{Error, Result};
 use flotilla_base::codec::DecodeError;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceRun, LABEL_BYTES_MAX, Position, Progress, SAVED_KINDS, Step,
+    Answer, Call, InPlaceRun, LABEL_BYTES_MAX, LogHold, Position, Progress, SAVED_KINDS, Step,
 };
 use flotilla_group::sync::home::LocalRow;
 use flotilla_group::sync::incarnation::IncarnationState;
@@ -235,14 +235,14 @@ pub(crate) fn is_saved(op: &RowOp) -> bool {
 }
 
 /// A follower's hold at the start of the log, which [`hold`] creates.
-pub fn new_hold(follower: u64, location: &str, lag_max: Duration) -> Hold {
-    Hold {
+pub fn new_hold(follower: u64, location: &str, lag_max: Duration) -> LogHold {
+    LogHold {
         archive: follower,
         label: location[..location.floor_char_boundary(LABEL_BYTES_MAX)].to_owned(),
         complete_ms: flotilla_base::clock::wall_ms(),
         lag_max_ms: u64::try_from(lag_max.as_millis()).unwrap_or(u64::MAX),
         needs_base: true,
-        ..Hold::default()
+        ..LogHold::default()
     }
 }
 
@@ -250,7 +250,7 @@ pub fn new_hold(follower: u64, location: &str, lag_max: Duration) -> Hold {
 pub async fn hold(
     cluster: &Cluster,
     groups: &[GroupId],
-    hold: &Hold,
+    hold: &LogHold,
     timeout: Duration,
 ) -> Vec<Result<Position>> {
     // A hold proves that a cluster is the one that was followed, so no other may get one.
@@ -274,7 +274,7 @@ pub fn hold_interval(lag_max: Duration) -> Duration {
 }
 
 /// Lets groups purge their logs up to these holds.
-pub async fn move_holds(cluster: &Cluster, holds: Vec<(GroupId, Hold)>) {
+pub async fn move_holds(cluster: &Cluster, holds: Vec<(GroupId, LogHold)>) {
     let steps =
         holds.into_iter().map(|(group, hold)| cluster.step(group, Step::Hold(hold), GROUP_TIMEOUT));
     // A hold that is not moved only retains more of the log, until the next time.

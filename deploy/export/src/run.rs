@@ -22,7 +22,7 @@ use flotilla_backup::replay::{Replay, delete_all};
 use flotilla_backup::snapshots::{self, Reader};
 use flotilla_backup::{Error, Phase, Report, Result, blocking, format_time, lineage};
 use flotilla_base::clock::wall_ms;
-use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::backup::LogHold;
 use flotilla_model::entry::RowOp;
 use flotilla_topology::api::{ClusterMap, GroupInfo};
 use flotilla_topology::ids::GroupId;
@@ -389,9 +389,9 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    fn new_hold(&self) -> Hold {
+    fn new_hold(&self) -> LogHold {
         let hold = log::new_hold(self.export.id, &self.dir.path, self.options.lag_max);
-        Hold { gaps: self.state.gaps, export: true, ..hold }
+        LogHold { gaps: self.state.gaps, export: true, ..hold }
     }
 
     async fn create_holds(&mut self, groups: &[GroupId]) -> Result<()> {
@@ -472,7 +472,7 @@ impl Exporter<'_> {
         }
         let holds = self.state.groups.iter().map(|(group, cursor)| {
             let (index, complete_ms) = (cursor.last.index, cursor.complete_ms);
-            (*group, Hold { index, complete_ms, needs_base: false, ..self.new_hold() })
+            (*group, LogHold { index, complete_ms, needs_base: false, ..self.new_hold() })
         });
         log::move_holds(self.cluster, holds.collect()).await;
         let reads = Vec::from_iter(self.state.groups.keys().copied());

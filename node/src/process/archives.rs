@@ -6,7 +6,7 @@ use crate::process::backlog::Backlog;
 use flotilla_base::clock;
 use flotilla_base::text::printable;
 use flotilla_eval::load;
-use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::backup::LogHold;
 use flotilla_group::messages::split::SplitGate;
 use flotilla_group::replica::Group;
 use flotilla_topology::api::{ArchiveStatus, BacklogBudget, LockedKey};
@@ -20,8 +20,8 @@ const SCARCE: BacklogBudget = BacklogBudget { bytes: 32 << 20, age_seconds: u64:
 /// Bytes of a locked key that the status shows.
 const SHOWN_BYTES_MAX: usize = 256;
 
-fn holds(group: &Group) -> io::Result<Vec<Hold>> {
-    if group.applied().backup.archived { Hold::read(&group.rows()) } else { Ok(Vec::new()) }
+fn holds(group: &Group) -> io::Result<Vec<LogHold>> {
+    if group.applied().backup.archived { LogHold::read(&group.rows()) } else { Ok(Vec::new()) }
 }
 
 /// The last entry that all archives of a group have stored; `None` if it has no archive.

@@ -20,7 +20,7 @@ use crate::store::Store;
 use crate::{base, file, lineage};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
-use flotilla_group::messages::backup::{Hold, Step};
+use flotilla_group::messages::backup::{LogHold, Step};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use futures::{StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
@@ -214,9 +214,9 @@ impl Writer<'_> {
         self.store.write(CATALOG, file::to_json(&self.catalog)).await
     }
 
-    fn new_hold(&self) -> Hold {
+    fn new_hold(&self) -> LogHold {
         let hold = log::new_hold(self.catalog.id, self.store.location(), self.options.lag_max);
-        Hold { gaps: self.catalog.gaps_total, ..hold }
+        LogHold { gaps: self.catalog.gaps_total, ..hold }
     }
 
     /// Gives each archived group an open chain, and ends the others. Returns whether a chain was
@@ -411,7 +411,7 @@ impl Writer<'_> {
         let holds = self.catalog.open_chains().map(|chain| {
             let (index, complete_ms) = (chain.last.index, chain.complete_ms);
             let needs_base = !self.catalog.has_base_for(chain);
-            (chain.group, Hold { index, complete_ms, needs_base, ..self.new_hold() })
+            (chain.group, LogHold { index, complete_ms, needs_base, ..self.new_hold() })
         });
         log::move_holds(self.cluster, holds.collect()).await;
         let reads = Vec::from_iter(self.catalog.open_chains().map(|chain| chain.group));

@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
 use crate::error::Error;
 use crate::log::{self, ENTRY_BYTES_MAX, Selection};
 use bytes::Bytes;
-use flotilla_group::messages::backup::{Answer, Call, Hold, Position, Step};
+use flotilla_group::messages::backup::{Answer, Call, LogHold, Position, Step};
 use flotilla_group::messages::split::{SplitState, SplitStep};
 use flotilla_model::view::Row;
 use flotilla_topology::api::{GroupInfo, SplitProgress};
@@ -251,7 +251,8 @@ impl<'a> Parent<'a> {
         if self.hold_moved.elapsed() >= HOLD_INTERVAL {
             let at = self.feed.checkpoint.log;
             let (index, complete_ms) = (at.log_id.index, at.time_ms);
-            let hold = Hold { archive: Hold::SPLIT, index, complete_ms, ..Hold::default() };
+            let hold =
+                LogHold { archive: LogHold::SPLIT, index, complete_ms, ..LogHold::default() };
             log::move_holds(cluster, vec![(group, hold)]).await;
             self.hold_moved = Instant::now();
         }
@@ -319,7 +320,7 @@ impl<'a> Parent<'a> {
             let from = self.feed.checkpoint.log;
             let read = |large_bytes_max| {
                 let selection = Selection { all_ops: true, through, large_bytes_max };
-                log::read(shared.cluster, (Hold::SPLIT, group), from, selection, timeout)
+                log::read(shared.cluster, (LogHold::SPLIT, group), from, selection, timeout)
             };
             let (tail, flushed) = future::join(read(0), self.flush(timeout)).await;
             flushed?;

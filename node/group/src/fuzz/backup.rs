@@ -1,6 +1,6 @@
 //! Fuzz targets for the requests and rows of backups.
 
-use crate::messages::backup::{Answer, Call, Definitions, Hold, Position, Progress, Step};
+use crate::messages::backup::{Answer, Call, Definitions, LogHold, Position, Progress, Step};
 use crate::messages::backup::{
     DeletionNote, InPlaceRun, InPlaceStep, decode_staged, encode_staged,
 };
@@ -15,7 +15,7 @@ use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, LogId, NamespaceId
 
 pub(super) fn targets() -> Vec<Target> {
     let (session, group, after) = (7, GroupId(3), LogId { term: 2, index: 900 });
-    let hold = Hold { archive: 5, label: "s3://b/p".into(), index: 300, ..Hold::default() };
+    let hold = LogHold { archive: 5, label: "s3://b/p".into(), index: 300, ..LogHold::default() };
     let progress = Progress { source: 1, batches: 200, loading: true, ..Progress::default() };
     let items = vec![Item { name: "f".into(), value: "v".into(), expires_ms: 1 << 40 }];
     let pieces = vec![Piece { key: "k".into(), ty: Type::Hash, offset: 4, items, end: Some(0) }];
@@ -84,7 +84,9 @@ pub(super) fn targets() -> Vec<Target> {
     vec![
         Target::new("backup-call", calls, Call::decode, Call::encode),
         Target::new("backup-answer", answers, Answer::decode, Answer::encode),
-        Target::new("backup-holds", vec![vec![hold]], Hold::decode_all, |it| Hold::encode_all(it)),
+        Target::new("backup-holds", vec![vec![hold]], LogHold::decode_all, |it| {
+            LogHold::encode_all(it)
+        }),
         Target::new("checkpoint-index", vec![index], |it| Index::decode(it), Index::encode)
             .sealed(),
         Target::new("deletion-note", vec![note], DeletionNote::decode, DeletionNote::encode),

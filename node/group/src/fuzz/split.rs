@@ -1,8 +1,8 @@
 //! Fuzz targets for the requests and the row of splits.
 
-use crate::messages::backup::{Answer, Call, Hold, Position, Step};
+use crate::messages::backup::{Answer, Call, LogHold, Position, Step};
 use crate::messages::split::{
-    CopyCheckpoint, CopyLoss, CopyRun, Inheritance, Lineage, Seal, SplitGate, SplitRecord,
+    ChildSeal, CopyCheckpoint, CopyLoss, CopyRun, Inheritance, Lineage, SplitGate, SplitRecord,
     SplitState, SplitStep,
 };
 use crate::sync::succession::Succession;
@@ -38,7 +38,7 @@ pub(super) fn targets() -> Vec<Target> {
     let inheritance = Inheritance {
         parent,
         clock: Hlc(8),
-        holds: vec![Hold { archive: Hold::SPLIT, ..Hold::default() }],
+        holds: vec![LogHold { archive: LogHold::SPLIT, ..LogHold::default() }],
         builds: vec![(1, "k".into())],
         rows: vec![("k".into(), "v".into())],
         ancestors: vec![GroupId(1)],
@@ -53,7 +53,7 @@ pub(super) fn targets() -> Vec<Target> {
             partial: Some(8),
             checkpoint: Some(checkpoint),
         }),
-        seal: Some(Seal { attempt, inheritance: inheritance.clone() }),
+        seal: Some(ChildSeal { attempt, inheritance: inheritance.clone() }),
         lineage: Some(Lineage { parent, start }),
         succession: Some(SUCCESSION),
         ancestors: vec![GroupId(1), parent],

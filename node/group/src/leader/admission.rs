@@ -16,7 +16,7 @@ use super::space::batch_adds_data;
 use super::{Leader, Work};
 use crate::messages::backup::Step;
 use crate::messages::exec::Outcome;
-use crate::messages::script::Seal;
+use crate::messages::script::ScriptSeal;
 use crate::messages::split::SplitGate;
 use crate::messages::sync::Answer;
 use crate::messages::transaction::Ask;
@@ -202,7 +202,7 @@ impl WorkClass {
         let is_script = spec.family == Family::Scripting && spec.id != Id::Function;
         let defines = spec.family == Family::Scripting || spec.id == Id::FtCreate;
         if is_script && !spec.flags.has(Flags::READONLY) {
-            let is_forwarded = Seal::of(command).is_some_and(|seal| seal.needs_open_home);
+            let is_forwarded = ScriptSeal::of(command).is_some_and(|seal| seal.needs_open_home);
             return if is_forwarded { WorkClass::ForwardedScript } else { WorkClass::Script };
         }
         match (spec.flags.has(Flags::WRITE) && !defines, adds_data(command)) {

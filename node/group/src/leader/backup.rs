@@ -10,7 +10,9 @@ pub(super) mod staged;
 
 use super::script::libraries::StoredLibrary;
 use super::{Leader, LeaderClock};
-use crate::messages::backup::{Answer, Definitions, DeletionNote, HOLDS_MAX, Hold, Progress, Step};
+use crate::messages::backup::{
+    Answer, Definitions, DeletionNote, HOLDS_MAX, LogHold, Progress, Step,
+};
 use crate::proposer::JobId;
 use bytes::Bytes;
 use flotilla_base::text::printable;
@@ -58,7 +60,7 @@ impl Leader {
             _ if may_install && self.is_installing(rows)? => Answer::Retry { leader: None },
             Step::Hold(hold) => self.hold(rows, hold.archive, Some(hold))?,
             Step::Release { archive, dry_run } => {
-                let holds = Hold::read(&View::new(rows, &mut self.run.overlay))?;
+                let holds = LogHold::read(&View::new(rows, &mut self.run.overlay))?;
                 match holds.iter().any(|hold| hold.archive == *archive) {
                     false => Answer::Gone,
                     true if *dry_run => Answer::Done,
@@ -83,7 +85,7 @@ impl Leader {
         note: &DeletionNote,
         job: JobId,
     ) -> io::Result<()> {
-        let holds = Hold::of_followers(&View::new(rows, &mut self.run.overlay))?;
+        let holds = LogHold::of_followers(&View::new(rows, &mut self.run.overlay))?;
         let mut stamp = None;
         if holds.iter().any(|hold| !hold.export) {
             // Archives restore whole milliseconds, so the note starts a new one.
@@ -105,10 +107,10 @@ impl Leader {
         &mut self,
         rows: &dyn Rows,
         archive: u64,
-        new: Option<&Hold>,
+        new: Option<&LogHold>,
     ) -> io::Result<Answer> {
         let mut view = View::new(rows, &mut self.run.overlay);
-        let mut holds = Hold::read(&view)?;
+        let mut holds = LogHold::read(&view)?;
         // Moving a hold never creates it: its presence shows that this is the group that was read.
         match new.filter(|_| holds.iter().all(|it| it.archive != archive)) {
             Some(new) if new.index > 0 || new.is_of_split() => return Ok(Answer::Gone),
@@ -118,10 +120,10 @@ impl Leader {
         }
         holds.retain(|hold| hold.archive != archive);
         holds.extend(new.cloned());
-        let row = Bytes::from_static(&Hold::ROW);
+        let row = Bytes::from_static(&LogHold::ROW);
         match holds.iter().filter(|hold| !hold.is_of_split()).count() {
             _ if holds.is_empty() => view.delete(row),
-            0..=HOLDS_MAX => view.put(row, Hold::encode_all(&holds), Parts::NONE),
+            0..=HOLDS_MAX => view.put(row, LogHold::encode_all(&holds), Parts::NONE),
             _ => {
                 return refused(format!(
                     "at most {HOLDS_MAX} archives and exports may follow a namespace: `flotilla \

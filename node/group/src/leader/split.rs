@@ -12,7 +12,7 @@ mod synced;
 mod tests;
 
 use super::{Leader, LeaderClock};
-use crate::messages::backup::{Answer, Hold, InPlaceRun};
+use crate::messages::backup::{Answer, InPlaceRun, LogHold};
 use crate::messages::split::{
     CopyLoss, Inheritance, SplitGate, SplitRecord, SplitState, SplitStep, inherited_rows,
 };
@@ -152,7 +152,7 @@ impl Leader {
             _ => {}
         }
         if !is_copied(order) && self.split.record.followed.is_some_and(|it| order.epoch > it) {
-            self.hold(rows, Hold::SPLIT, None)?;
+            self.hold(rows, LogHold::SPLIT, None)?;
             self.change_split(rows, |record| record.followed = None);
         }
         if was_copying && !self.split.record.is_copying() {
@@ -213,10 +213,10 @@ impl Leader {
             return Ok(if order.epoch < since { RETRY } else { Answer::Gone });
         }
         let mut view = View::new(rows, &mut self.run.overlay);
-        let mut holds = Hold::read(&view)?;
-        if !holds.iter().any(Hold::is_of_split) {
-            holds.push(Hold { archive: Hold::SPLIT, ..Hold::default() });
-            view.put(Bytes::from_static(&Hold::ROW), Hold::encode_all(&holds), Parts::NONE);
+        let mut holds = LogHold::read(&view)?;
+        if !holds.iter().any(LogHold::is_of_split) {
+            holds.push(LogHold { archive: LogHold::SPLIT, ..LogHold::default() });
+            view.put(Bytes::from_static(&LogHold::ROW), LogHold::encode_all(&holds), Parts::NONE);
         }
         self.change_split(rows, |record| record.followed = record.followed.max(Some(since)));
         Ok(self.split.answer())
@@ -279,7 +279,7 @@ impl Leader {
         let builds = copied::unfinished_builds(&self.txn(rows, at))?;
         let (parent, clock) = (self.context.group, self.run.clock_at(0));
         let view = View::new(rows, &mut self.run.overlay);
-        let (holds, mut rows) = (Hold::of_followers(&view)?, inherited_rows(&view)?);
+        let (holds, mut rows) = (LogHold::of_followers(&view)?, inherited_rows(&view)?);
         // This row outlasts the mark of an incomplete group, which delays the split.
         rows.extend(view.get(&LostTombstones::ROW)?.map(|value| (LostTombstones::ROW, value)));
         let ancestors = self.split.record.ancestors.clone();

@@ -11,7 +11,7 @@ mod step;
 pub use deletion::DeletionNote;
 pub use in_place::{COUNTED_KEYS_MAX, InPlaceRun, InPlaceStep};
 pub(crate) use in_place::{decode_staged, encode_staged};
-pub use state::{HOLDS_MAX, Hold, LABEL_BYTES_MAX, Progress};
+pub use state::{HOLDS_MAX, LABEL_BYTES_MAX, LogHold, Progress};
 pub use step::{Definitions, Step};
 
 use super::exec::NAME_BYTES_MAX;

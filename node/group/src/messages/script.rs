@@ -37,7 +37,7 @@ pub struct Caller {
 
 /// The last argument of a sealed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seal {
+pub(crate) struct ScriptSeal {
     /// The digest of the script. `None` for a function.
     pub(crate) digest: Option<Digest>,
     pub(crate) caller: Caller,
@@ -47,7 +47,7 @@ pub(crate) struct Seal {
 
 wire! { struct Caller { is_cluster_client, rights: bytes(usize::MAX) } }
 
-impl Seal {
+impl ScriptSeal {
     pub(crate) fn encode(&self) -> Bytes {
         let version = if self.needs_open_home { VERSION_OPEN_HOME } else { VERSION };
         encode_payload(version, 32 + self.caller.rights.len(), |out| {
@@ -56,19 +56,19 @@ impl Seal {
         })
     }
 
-    pub(crate) fn decode(bytes: &Bytes) -> Result<Seal, DecodeError> {
+    pub(crate) fn decode(bytes: &Bytes) -> Result<ScriptSeal, DecodeError> {
         let needs_open_home = bytes.first() == Some(&VERSION_OPEN_HOME);
         decode_payload(VERSION_OPEN_HOME, Decoder::shared(bytes), |from| {
             let (digest, caller) = (from.option(take_digest)?, Caller::take(from)?);
-            Ok(Seal { digest, caller, needs_open_home })
+            Ok(ScriptSeal { digest, caller, needs_open_home })
         })
     }
 
     /// `None` unless the command is a sealed call of a script or a function.
-    pub(crate) fn of(command: &Command) -> Option<Seal> {
+    pub(crate) fn of(command: &Command) -> Option<ScriptSeal> {
         let is_call = is_script(command.spec.id) || is_function_call(command.spec.id);
         let last = command.args.last().filter(|_| is_call && command.args.len() > LEADING_ARGS)?;
-        Seal::decode(last).ok()
+        ScriptSeal::decode(last).ok()
     }
 }
 
@@ -88,7 +88,7 @@ pub(crate) struct ScriptCall<'a> {
     pub(crate) target: &'a Bytes,
     pub(crate) keys: &'a [Bytes],
     pub(crate) args: &'a [Bytes],
-    pub(crate) seal: Seal,
+    pub(crate) seal: ScriptSeal,
 }
 
 impl ScriptCall<'_> {
@@ -96,7 +96,7 @@ impl ScriptCall<'_> {
     pub(crate) fn of(command: &Command) -> Result<ScriptCall<'_>, Reply> {
         let unsealed = || Reply::error("ERR the script was not sealed by the client's node");
         let (seal, args) = command.args.split_last().ok_or_else(unsealed)?;
-        let seal = Seal::decode(seal).ok().filter(|_| args.len() >= LEADING_ARGS);
+        let seal = ScriptSeal::decode(seal).ok().filter(|_| args.len() >= LEADING_ARGS);
         let seal = seal.ok_or_else(unsealed)?;
         let (keys, rest) = args[LEADING_ARGS..].split_at(key_count(command.spec.id, args)?);
         Ok(ScriptCall { target: &args[1], keys, args: rest, seal })
@@ -138,7 +138,7 @@ pub fn seal(mut command: Command, script: Option<(Digest, Bytes)>, caller: Calle
         command.args[1] = body;
         digest
     });
-    command.args.push(Seal { digest, caller, needs_open_home: false }.encode());
+    command.args.push(ScriptSeal { digest, caller, needs_open_home: false }.encode());
     command
 }
 
@@ -149,8 +149,8 @@ pub fn seal(mut command: Command, script: Option<(Digest, Bytes)>, caller: Calle
 /// transaction, an error of its run is wrapped: a script can return any error after it has written,
 /// and that must not pass for a refusal. See [`unwrap_script_error`].
 pub fn require_open_home(command: &mut Command) {
-    if let (Some(seal), Some(last)) = (Seal::of(command), command.args.last_mut()) {
-        *last = Seal { needs_open_home: true, ..seal }.encode();
+    if let (Some(seal), Some(last)) = (ScriptSeal::of(command), command.args.last_mut()) {
+        *last = ScriptSeal { needs_open_home: true, ..seal }.encode();
     }
 }
 
@@ -169,12 +169,12 @@ pub fn unwrap_script_error(reply: Reply) -> Reply {
 
 /// The digest of a sealed script whose body is worth leaving out.
 pub fn long_body(command: &Command) -> Option<Digest> {
-    Seal::of(command)?.digest.filter(|_| has_long_body(command))
+    ScriptSeal::of(command)?.digest.filter(|_| has_long_body(command))
 }
 
 /// The digest of a sealed script whose body was left out.
 pub fn missing_body(command: &Command) -> Option<Digest> {
-    Seal::of(command)?.digest.filter(|digest| is_left_out(&command.args[1], digest))
+    ScriptSeal::of(command)?.digest.filter(|digest| is_left_out(&command.args[1], digest))
 }
 
 fn has_long_body(command: &Command) -> bool {
@@ -186,7 +186,7 @@ pub fn unsealed(command: &Command) -> Option<Command> {
     let id = command.spec.id;
     let (seal, args) =
         command.args.split_last().filter(|_| is_script(id) || is_function_call(id))?;
-    let (seal, mut args) = (Seal::decode(seal).ok()?, args.to_vec());
+    let (seal, mut args) = (ScriptSeal::decode(seal).ok()?, args.to_vec());
     if let (Id::EvalSha | Id::EvalShaRo, Some(digest)) = (id, seal.digest) {
         args[1] = digest.to_string().into();
     }
@@ -259,9 +259,9 @@ mod tests {
     fn only_sealed_calls_are_marked_for_an_open_home() {
         for line in ["EVAL s 1 k", "EVAL_RO s 0", "FCALL f 0 a", "FCALL_RO f 0"] {
             let mut call = seal_unrestricted(command(line));
-            let before = Seal::of(&call).unwrap();
+            let before = ScriptSeal::of(&call).unwrap();
             require_open_home(&mut call);
-            assert_eq!(Seal::of(&call), Some(Seal { needs_open_home: true, ..before }));
+            assert_eq!(ScriptSeal::of(&call), Some(ScriptSeal { needs_open_home: true, ..before }));
             assert_eq!(unsealed(&call), Some(command(line)));
         }
         for line in ["PING", "EVAL s 0", "RPUSH k a \x01\0\0\0"] {
@@ -290,9 +290,9 @@ mod tests {
     fn seals_and_cache_requests_keep_their_bytes() {
         let digest = Digest([7; 20]);
         let caller = Caller { rights: Bytes::from_static(b"ab"), is_cluster_client: true };
-        let seal = Seal { digest: Some(digest), caller, needs_open_home: false };
+        let seal = ScriptSeal { digest: Some(digest), caller, needs_open_home: false };
         assert_eq!(seal.encode(), [&[1, 1][..], &digest.0, b"\x01\x02ab"].concat());
-        assert_eq!(Seal::decode(&seal.encode()), Ok(seal));
+        assert_eq!(ScriptSeal::decode(&seal.encode()), Ok(seal));
         for (request, bytes) in [
             (CacheRequest::Fetch(digest), [&[1, 0][..], &digest.0].concat()),
             (CacheRequest::Exists(vec![digest]), [&[1, 1, 1][..], &digest.0].concat()),

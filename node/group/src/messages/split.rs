@@ -4,7 +4,7 @@ mod record;
 mod rows;
 mod succession;
 
-pub(crate) use record::{CopyLoss, CopyRun, Inheritance, Seal, SplitRecord};
+pub(crate) use record::{ChildSeal, CopyLoss, CopyRun, Inheritance, SplitRecord};
 pub use rows::{Destination, split_destination, split_destination_under, split_rows};
 pub(crate) use rows::{copied_ranges, inherited_rows};
 pub use succession::Succession;
@@ -22,7 +22,7 @@ use flotilla_topology::stamp::Hlc;
 pub enum SplitStep {
     /// Reads the state.
     Inspect,
-    /// Creates a parent's hold [`Hold::SPLIT`](super::Hold::SPLIT), unless it exists. The leader
+    /// Creates a parent's `LogHold::SPLIT`, unless it exists. The leader
     /// removes it for a map after `since` that shows no split, or the swap.
     Follow { since: Epoch },
     /// Stops a parent. Its log then changes no row that a child gets. A retired parent answers

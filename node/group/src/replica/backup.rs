@@ -1,6 +1,6 @@
 //! What a replica's applied state says about archives, restores and splits.
 
-use crate::messages::backup::{Hold, InPlaceRun, Progress};
+use crate::messages::backup::{InPlaceRun, LogHold, Progress};
 use crate::messages::split::{CopyLoss, SplitGate, SplitRecord};
 use bytes::Bytes;
 use flotilla_model::entry::RowOp;
@@ -27,7 +27,7 @@ pub struct BackupFlags {
 impl BackupFlags {
     pub(super) fn read(rows: &dyn Rows) -> io::Result<BackupFlags> {
         let mut flags = BackupFlags::default();
-        for row in [Hold::ROW, Progress::ROW, InPlaceRun::ROW, SplitRecord::ROW] {
+        for row in [LogHold::ROW, Progress::ROW, InPlaceRun::ROW, SplitRecord::ROW] {
             flags.set(&row, rows.get(&row)?.as_ref())?;
         }
         Ok(flags)
@@ -39,10 +39,12 @@ impl BackupFlags {
         for op in ops.iter().rev() {
             match op {
                 RowOp::Message(_) => {}
-                RowOp::Put { key, value, .. } if key.first() >= Hold::ROW.first() => {
+                RowOp::Put { key, value, .. } if key.first() >= LogHold::ROW.first() => {
                     self.set(key, Some(value))?;
                 }
-                RowOp::Delete { key } if key.first() >= Hold::ROW.first() => self.set(key, None)?,
+                RowOp::Delete { key } if key.first() >= LogHold::ROW.first() => {
+                    self.set(key, None)?
+                }
                 _ => break,
             }
         }
@@ -51,7 +53,7 @@ impl BackupFlags {
 
     #[cold]
     fn set(&mut self, row: &[u8], value: Option<&Bytes>) -> io::Result<()> {
-        if row == Hold::ROW {
+        if row == LogHold::ROW {
             self.archived = value.is_some();
         } else if row == Progress::ROW {
             let progress = value.map(Progress::decode).transpose().map_err(io::Error::other)?;

@@ -2,7 +2,7 @@
 //! be deleted, and whether its store has missed a swap.
 
 use crate::router::RoutingTable;
-use flotilla_group::messages::backup::Hold;
+use flotilla_group::messages::backup::LogHold;
 use flotilla_group::messages::split::SplitGate;
 use flotilla_topology::api::SplitReport;
 use flotilla_topology::policy::SplitPhase;
@@ -38,7 +38,7 @@ pub(super) fn report(routes: &RoutingTable, rtt: Duration) -> SplitReport {
             }
         }
         for parent in local(staging).filter(|parent| parent.leads()) {
-            let Ok(mut holds) = Hold::read(&parent.rows()) else { continue };
+            let Ok(mut holds) = LogHold::read(&parent.rows()) else { continue };
             holds.retain(|hold| !hold.is_of_split());
             if holds.is_empty() {
                 report.released.insert(parent.context.group);

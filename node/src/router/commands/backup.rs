@@ -12,7 +12,7 @@ use bytes::Bytes;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::FrozenRows;
 use flotilla_group::messages::backup::{
-    Answer, Call, Hold, InPlaceStep, Position, SAVED_KINDS, SPLIT_SESSION_MIN, Step,
+    Answer, Call, InPlaceStep, LogHold, Position, SAVED_KINDS, SPLIT_SESSION_MIN, Step,
 };
 use flotilla_group::messages::exec::Outcome;
 use flotilla_group::messages::split::{SplitGate, SplitState, SplitStep, split_rows};
@@ -181,7 +181,7 @@ impl Backups {
         };
         let applied = group.applied().log_id.index;
         // Without the hold this is another group with the same number, or the archive was released.
-        let hold = Hold::read(&group.rows())?.into_iter().find(|hold| hold.archive == archive);
+        let hold = LogHold::read(&group.rows())?.into_iter().find(|hold| hold.archive == archive);
         // An archive reads on, and records which times a restore had left incomplete.
         if hold.as_ref().is_some_and(|hold| hold.export) && group.applied().backup.loading {
             return Ok(Answer::Refused(unfinished::restore()));

@@ -3,7 +3,7 @@
 use crate::leader::Work;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::leader::home::LeaseState;
-use crate::messages::backup::{Hold, Step};
+use crate::messages::backup::{LogHold, Step};
 use crate::messages::exec::Outcome;
 use crate::messages::script::{require_open_home, seal_unrestricted};
 use crate::messages::split::{SplitGate, SplitStep};
@@ -138,7 +138,7 @@ fn submit(solo: &mut Solo, work: &str) -> char {
         "full sync" => sync(solo, StateStep::Chunk { origin, group: GROUP, effects: Vec::new() }),
         "full sync's end" => sync(solo, StateStep::Close { origin, group: GROUP }),
         "restore" => step(solo, Step::Inspect),
-        "archive" => step(solo, Step::Hold(Hold::default())),
+        "archive" => step(solo, Step::Hold(LogHold::default())),
         "split" => step(solo, Step::Split(SplitStep::Inspect)),
         "announce" => entry(solo, |answer| Work::Announce { answer }),
         "enable sync" => entry(solo, |answer| Work::SwitchOn { answer }),

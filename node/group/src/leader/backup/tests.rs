@@ -104,7 +104,7 @@ fn a_key_that_expires_between_its_pieces_is_gone_as_a_whole() {
 #[test]
 fn the_number_of_holds_is_limited() {
     let mut solo = Solo::new(true);
-    let hold = |archive| Step::Hold(Hold { archive, ..Hold::default() });
+    let hold = |archive| Step::Hold(LogHold { archive, ..LogHold::default() });
     for archive in (1..=8).chain([8]) {
         assert_eq!(step(&mut solo, hold(archive)), Answer::Done);
     }
@@ -113,7 +113,7 @@ fn the_number_of_holds_is_limited() {
         assert_eq!(step(&mut solo, Step::Release { archive, dry_run: false }), Answer::Done);
     }
     assert_eq!(step(&mut solo, Step::Release { archive: 1, dry_run: false }), Answer::Gone);
-    assert!(!solo.rows.contains_key(&Hold::ROW[..]));
+    assert!(!solo.rows.contains_key(&LogHold::ROW[..]));
 }
 
 fn begin_in_place(solo: &mut Solo, attempt: u64, only_missing: bool) {

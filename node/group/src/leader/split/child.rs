@@ -8,9 +8,9 @@
 
 use super::RETRY;
 use crate::leader::{Leader, LeaderClock};
-use crate::messages::backup::{Answer, Hold, Position};
+use crate::messages::backup::{Answer, LogHold, Position};
 use crate::messages::split::{
-    CopyCheckpoint, CopyRun, Destination, Inheritance, Lineage, Seal, SplitGate, SplitRecord,
+    ChildSeal, CopyCheckpoint, CopyRun, Destination, Inheritance, Lineage, SplitGate, SplitRecord,
     SplitStep, split_destination_under,
 };
 use bytes::Bytes;
@@ -165,7 +165,7 @@ impl Leader {
             let is_repeated = record.seal.as_ref().is_some_and(|seal| seal.attempt == attempt);
             record.had_cold_start &= is_repeated || record.is_refilling;
             record.lineage = Some(Lineage { parent: copy.parent, start });
-            record.seal = Some(Seal { attempt, inheritance });
+            record.seal = Some(ChildSeal { attempt, inheritance });
         });
         Ok(())
     }
@@ -199,8 +199,8 @@ impl Leader {
         }
         if !inherited.holds.is_empty() {
             inherited.holds.iter_mut().for_each(|hold| hold.index = lineage.start.log_id.index);
-            let holds = Hold::encode_all(&inherited.holds);
-            view.put(Bytes::from_static(&Hold::ROW), holds, Parts::NONE);
+            let holds = LogHold::encode_all(&inherited.holds);
+            view.put(Bytes::from_static(&LogHold::ROW), holds, Parts::NONE);
         }
         self.run.drop_cached_rows();
         let at = self.next_context(rows, clock, false)?;

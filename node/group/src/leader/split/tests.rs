@@ -311,7 +311,7 @@ fn children_follow_range_deletes_of_an_index_and_finish_its_build() {
 #[test]
 fn a_frozen_parent_stands_still_until_a_map_abandons_its_attempt() {
     let solo = &mut Rig::new(Solo::new(false)).parent;
-    let hold = |archive, index| Step::Hold(Hold { archive, index, ..Hold::default() });
+    let hold = |archive, index| Step::Hold(LogHold { archive, index, ..LogHold::default() });
     solo.line("SET k v PX 10");
     let (waited, max) = (Duration::ZERO, Duration::from_secs(1));
     let mut blocked = solo.wait(Wait { keys: vec!["l".into()], ty: Type::List, waited, max });
@@ -320,7 +320,7 @@ fn a_frozen_parent_stands_still_until_a_map_abandons_its_attempt() {
     solo.wall_ms += 1000;
     elect(solo);
     assert!(refuses_clients(solo) && solo.rows.contains_key(&keys::head(Slot::of(b"k"), b"k")));
-    assert_eq!(ask(solo, hold(Hold::SPLIT, 1)), Answer::Done);
+    assert_eq!(ask(solo, hold(LogHold::SPLIT, 1)), Answer::Done);
     assert_eq!(ask(solo, hold(7, 0)), RETRY);
     assert_eq!(state(solo, FREEZE), frozen, "the inheritance has the same clock");
     assert_eq!(see_map(solo, 4, SplitRole::Copying), frozen.gate);
@@ -347,7 +347,7 @@ fn a_freeze_waits_for_a_large_command_and_further_ones_wait_for_it() {
 #[test]
 fn a_seal_outlasts_its_attempt_and_only_a_sealed_child_opens_with_the_holds() {
     let mut rig = Rig::new(Solo::new(false));
-    let archive = Hold { archive: 7, ..Hold::default() };
+    let archive = LogHold { archive: 7, ..LogHold::default() };
     ask(&mut rig.parent, Step::Hold(archive.clone()));
     rig.seal();
     rig.begin();
@@ -361,11 +361,11 @@ fn a_seal_outlasts_its_attempt_and_only_a_sealed_child_opens_with_the_holds() {
 
     assert_eq!(see_map(sealed, 7, SplitRole::Serving), SplitGate::Open);
     let index = state(sealed, SplitStep::Inspect).lineage.unwrap().start.log_id.index;
-    assert_eq!(Hold::read(&sealed.rows).unwrap(), [Hold { index, ..archive.clone() }]);
+    assert_eq!(LogHold::read(&sealed.rows).unwrap(), [LogHold { index, ..archive.clone() }]);
     assert_eq!(see_map(sealed, 5, SplitRole::Staged), SplitGate::Open, "an outdated map");
     assert_eq!(step(sealed, load), Answer::Gone);
     assert_eq!(see_map(&mut rig.parent, 7, SplitRole::Retired), SplitGate::Frozen(ATTEMPT));
-    assert_eq!(Hold::read(&rig.parent.rows).unwrap(), [archive]);
+    assert_eq!(LogHold::read(&rig.parent.rows).unwrap(), [archive]);
 }
 
 #[test]

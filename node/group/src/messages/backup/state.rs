@@ -2,7 +2,7 @@
 //!
 //! | row | value |
 //! |---|---|
-//! | 0x73 | version, and a list of [`Hold`]s; there is no row without one |
+//! | 0x73 | version, and a list of [`LogHold`]s; there is no row without one |
 //! | 0x74 | version, and the [`Progress`] of the latest restore |
 
 use bytes::Bytes;
@@ -21,7 +21,7 @@ pub const LABEL_BYTES_MAX: usize = 256;
 /// How far an archive or an export has stored a group's log. Every replica retains the rest, within
 /// the backlog budget.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Hold {
+pub struct LogHold {
     /// The archive's random id.
     pub archive: u64,
     /// Its location, for people.
@@ -40,7 +40,7 @@ pub struct Hold {
     pub export: bool,
 }
 
-wire! { struct Hold {
+wire! { struct LogHold {
     archive: u64,
     label: text(LABEL_BYTES_MAX),
     index: varint,
@@ -51,7 +51,7 @@ wire! { struct Hold {
     export,
 }}
 
-impl Hold {
+impl LogHold {
     /// The key of the row.
     pub const ROW: [u8; 1] = [0x73];
     /// The id under which the copy of a split follows a parent. It is no archive, and does not
@@ -60,28 +60,28 @@ impl Hold {
 
     /// Whether it belongs to the copy of a split.
     pub fn is_of_split(&self) -> bool {
-        self.archive == Hold::SPLIT
+        self.archive == LogHold::SPLIT
     }
 
     /// The value of the row.
-    pub fn encode_all(holds: &[Hold]) -> Bytes {
-        encode_payload(VERSION, 0, |out| put_list(out, holds, Hold::put))
+    pub fn encode_all(holds: &[LogHold]) -> Bytes {
+        encode_payload(VERSION, 0, |out| put_list(out, holds, LogHold::put))
     }
 
-    pub fn decode_all(value: &Bytes) -> Result<Vec<Hold>, DecodeError> {
+    pub fn decode_all(value: &Bytes) -> Result<Vec<LogHold>, DecodeError> {
         decode_payload(VERSION, Decoder::new(value), |input| {
-            take_list(input, HOLDS_MAX + 1, 1, Hold::take)
+            take_list(input, HOLDS_MAX + 1, 1, LogHold::take)
         })
     }
 
     /// The holds of a group's archives and exports.
-    pub fn of_followers(rows: &dyn Rows) -> io::Result<Vec<Hold>> {
-        Ok(Hold::read(rows)?.into_iter().filter(|hold| !hold.is_of_split()).collect())
+    pub fn of_followers(rows: &dyn Rows) -> io::Result<Vec<LogHold>> {
+        Ok(LogHold::read(rows)?.into_iter().filter(|hold| !hold.is_of_split()).collect())
     }
 
     /// All holds of a group.
-    pub fn read(rows: &dyn Rows) -> io::Result<Vec<Hold>> {
-        let holds = rows.get(&Hold::ROW)?.map(|value| Hold::decode_all(&value));
+    pub fn read(rows: &dyn Rows) -> io::Result<Vec<LogHold>> {
+        let holds = rows.get(&LogHold::ROW)?.map(|value| LogHold::decode_all(&value));
         Ok(holds.transpose().map_err(io::Error::other)?.unwrap_or_default())
     }
 }
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn version_1_has_these_bytes() {
-        let hold = Hold {
+        let hold = LogHold {
             archive: 9,
             label: "d".into(),
             index: 2,
@@ -140,9 +140,9 @@ mod tests {
             needs_base: true,
             export: false,
         };
-        let bytes = Hold::encode_all(std::slice::from_ref(&hold));
+        let bytes = LogHold::encode_all(std::slice::from_ref(&hold));
         assert_eq!(bytes, b"\x01\x01\0\0\0\0\0\0\0\x09\x01d\x02\x03\x04\x05\x01\0"[..]);
-        assert_eq!(Hold::decode_all(&bytes), Ok(vec![hold]));
+        assert_eq!(LogHold::decode_all(&bytes), Ok(vec![hold]));
         let progress =
             Progress { source: 1, at_ms: 2, attempt: 3, batches: 4, checksum: 5, loading: true };
         let bytes = b"\x01\0\0\0\0\0\0\0\x01\x02\0\0\0\0\0\0\0\x03\x04\0\0\0\x05\x01";

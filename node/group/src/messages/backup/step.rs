@@ -1,7 +1,7 @@
 //! The steps of archives and restores that go through a group's log.
 
 use super::in_place::InPlaceStep;
-use super::state::{Hold, Progress};
+use super::state::{LogHold, Progress};
 use crate::messages::split::SplitStep;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, wire};
@@ -42,7 +42,7 @@ fn take_catalog(input: &mut Decoder<'_>) -> Result<Catalog, DecodeError> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Creates an archive's hold at index 0, or moves the existing one.
-    Hold(Hold),
+    Hold(LogHold),
     /// Removes the hold of an archive. With `dry_run`, only checks that it exists.
     Release { archive: u64, dry_run: bool },
     /// Reads the state of the group's latest restore.

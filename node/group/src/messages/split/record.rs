@@ -2,7 +2,7 @@
 
 use super::succession::Succession;
 use super::{CopyCheckpoint, Lineage, SplitGate, SplitState};
-use crate::messages::backup::{HOLDS_MAX, Hold, put_rows, take_rows};
+use crate::messages::backup::{HOLDS_MAX, LogHold, put_rows, take_rows};
 use bytes::Bytes;
 use flotilla_base::codec::wire;
 use flotilla_model::index::INDEXES_MAX;
@@ -23,7 +23,7 @@ pub(crate) struct SplitRecord {
     /// In a staged child that a run has begun.
     pub(crate) copy: Option<CopyRun>,
     /// In a staged child that is complete.
-    pub(crate) seal: Option<Seal>,
+    pub(crate) seal: Option<ChildSeal>,
     /// In a sealed or opened child.
     pub(crate) lineage: Option<Lineage>,
     /// In an opened child of a synced parent.
@@ -59,7 +59,7 @@ pub(crate) struct CopyRun {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Seal {
+pub(crate) struct ChildSeal {
     pub(crate) attempt: Epoch,
     pub(crate) inheritance: Inheritance,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Inheritance {
     pub(crate) parent: GroupId,
     pub(crate) clock: Hlc,
     /// The holds of archives and exports.
-    pub(crate) holds: Vec<Hold>,
+    pub(crate) holds: Vec<LogHold>,
     /// The indexes that are being built, each with the row at which its build continues.
     pub(crate) builds: Vec<(u8, Bytes)>,
     pub(crate) rows: Vec<Row>,
@@ -97,7 +97,7 @@ wire! { enum CopyLoss, "a loss during a split (0 to 2)" {
 }}
 wire! { payload SplitRecord, VERSION, shared }
 wire! { struct CopyRun { parent, run: u64, batches: varint, partial: option(varint), checkpoint }}
-wire! { struct Seal { attempt: Epoch(epoch: varint), inheritance }}
+wire! { struct ChildSeal { attempt: Epoch(epoch: varint), inheritance }}
 wire! { struct Inheritance {
     parent,
     clock,
