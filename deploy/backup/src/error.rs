@@ -36,7 +36,7 @@ pub enum Error {
 
 impl Error {
     /// The same error, with more text before and after it.
-    pub(crate) fn within(self, before: &str, after: &str) -> Error {
+    pub fn within(self, before: &str, after: &str) -> Error {
         let text = |line: String| format!("{before}{line}{after}");
         match self {
             Error::Usage(line) => Error::Usage(text(line)),

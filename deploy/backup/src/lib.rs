@@ -47,8 +47,6 @@ pub mod contents;
 
 pub mod restore;
 
-pub mod split;
-
 #[cfg(feature = "lab")]
 pub mod fuzz;
 

@@ -30,7 +30,7 @@ pub struct Child {
 }
 
 /// The groups that have replaced a group, in the order of their slots; none unless it is retired.
-pub(crate) fn successors(map: &ClusterMap, parent: GroupId) -> Vec<&GroupInfo> {
+pub fn successors(map: &ClusterMap, parent: GroupId) -> Vec<&GroupInfo> {
     let Some(parent) = map.group(parent).filter(|it| is_retired(map, it.id)) else {
         return Vec::new();
     };
@@ -40,7 +40,7 @@ pub(crate) fn successors(map: &ClusterMap, parent: GroupId) -> Vec<&GroupInfo> {
 }
 
 /// The state of a group, once it is not staged or cannot open without a refill.
-pub(crate) async fn await_open(
+pub async fn await_open(
     cluster: &Cluster,
     group: GroupId,
     timeout: Duration,

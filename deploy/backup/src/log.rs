@@ -36,7 +36,7 @@ const SWAP_PAUSE: Duration = Duration::from_millis(250);
 /// One poll reads about so many bytes at most.
 const POLL_BYTES: usize = 4 << 20;
 /// No entry is larger: it must fit a message between replicas.
-pub(crate) const ENTRY_BYTES_MAX: usize = flotilla_net::transport::PAYLOAD_BYTES_MAX;
+pub const ENTRY_BYTES_MAX: usize = flotilla_net::transport::PAYLOAD_BYTES_MAX;
 
 /// Consecutive entries of a group's log.
 #[derive(Debug, Clone, Default)]
@@ -56,13 +56,13 @@ pub struct Tail {
 
 /// What [`read`] returns of a log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Selection {
+pub struct Selection {
     /// Whether to return what a backup leaves out: other rows, rewinds and rejoins.
-    pub(crate) all_ops: bool,
+    pub all_ops: bool,
     /// The index of the last entry to read.
-    pub(crate) through: u64,
+    pub through: u64,
     /// An entry that takes several answers is [`Error::Incomplete`] beyond this size.
-    pub(crate) large_bytes_max: usize,
+    pub large_bytes_max: usize,
 }
 
 /// Reads the entries after a position, for the follower with this id. `None` is a gap: no replica
@@ -79,7 +79,7 @@ pub async fn poll(
 }
 
 /// As [`poll`], for a selection of the log.
-pub(crate) async fn read(
+pub async fn read(
     cluster: &Cluster,
     (follower, group): (u64, GroupId),
     from: Position,

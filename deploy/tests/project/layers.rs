@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("deploy/backup", "base net raft model engine protocol eval group client"),
     ("deploy/import", "base net model protocol eval client"),
     ("deploy/export", "base model eval group backup"),
+    ("deploy/split", "base model group backup"),
     ("pd/cut-off", "base net model protocol eval group client"),
     ("pd/procedures", "base net failover group client cut-off"),
     ("node", "base net failover raft model engine protocol script definitions eval group client"),
@@ -33,7 +34,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "deploy",
         "base net raft model engine protocol script eval group client backup import export node \
-         definitions syncer pd failover chaos cut-off procedures",
+         definitions syncer pd failover chaos cut-off procedures split",
     ),
 ];
 

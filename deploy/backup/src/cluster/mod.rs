@@ -9,7 +9,7 @@ mod standalone;
 mod users;
 
 pub use identity::Directories;
-pub(crate) use split_requests::PauseAnswer;
+pub use split_requests::PauseAnswer;
 pub(crate) use splits::replaced;
 pub use splits::{RESTARTS_MAX, is_retired};
 pub use standalone::{Login, NodeTls};
@@ -40,7 +40,7 @@ use std::time::{Duration, Instant};
 /// How long a group may be without a leader before a backup or a restore gives up.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Groups that are sent small requests at the same time.
-pub(crate) const GROUPS_AT_ONCE: usize = 32;
+pub const GROUPS_AT_ONCE: usize = 32;
 /// How long a node may take to answer. A leader gives up on a write before that.
 const CALL_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -85,7 +85,7 @@ fn from_pd(error: PdError) -> Error {
     }
 }
 
-pub(crate) fn unexpected() -> Error {
+pub fn unexpected() -> Error {
     Error::Refused("unexpected answer: check that the servers run this version".to_owned())
 }
 
@@ -228,7 +228,7 @@ impl Cluster {
 
     /// Fetches the map again. The error is a refusal only if another cluster has taken the place
     /// of this one, and its map is then not adopted.
-    pub(crate) async fn confirm(&self) -> Result<()> {
+    pub async fn confirm(&self) -> Result<()> {
         let asked = Instant::now();
         let (map, status) = match tokio::time::timeout(MAP_TIMEOUT, self.route.fetch_map()).await {
             Ok(fetched) => fetched.map_err(|error| Error::Unreachable(error.to_string()))?,
@@ -261,7 +261,7 @@ impl Cluster {
     }
 
     /// As [`Cluster::confirm`], for work that goes on while PD is down.
-    pub(crate) async fn check_not_replaced(&self) -> Result<()> {
+    pub async fn check_not_replaced(&self) -> Result<()> {
         match self.confirm().await {
             Err(Error::Unreachable(_)) => Ok(()),
             confirmed => confirmed,
@@ -303,7 +303,7 @@ impl Cluster {
     }
 
     /// Sends a request to one node, once.
-    pub(crate) async fn call(&self, node: &str, call: &Call) -> Result<Answer> {
+    pub async fn call(&self, node: &str, call: &Call) -> Result<Answer> {
         let nodes = match &self.route {
             Route::Standalone(standalone) => return decode(&standalone.call(call).await?),
             Route::Members { nodes, .. } => nodes,
@@ -334,7 +334,7 @@ impl Cluster {
     }
 
     /// Sends a request to a group's leader until that answers. Returns its name too.
-    pub(crate) async fn at_leader(
+    pub async fn at_leader(
         &self,
         group: GroupId,
         call: &Call,
@@ -387,12 +387,7 @@ impl Cluster {
     }
 
     /// Has a group's leader evaluate a step.
-    pub(crate) async fn step(
-        &self,
-        group: GroupId,
-        step: Step,
-        timeout: Duration,
-    ) -> Result<Answer> {
+    pub async fn step(&self, group: GroupId, step: Step, timeout: Duration) -> Result<Answer> {
         Ok(self.at_leader(group, &Call::Step { group, step }, timeout).await?.0)
     }
 }

@@ -6,7 +6,7 @@ use flotilla_topology::api::{ClusterMap, PdResponse, SchedulePlan, SplitRequest}
 use flotilla_topology::ids::NamespaceId;
 
 /// PD's answer to a request for a pause.
-pub(crate) enum PauseAnswer {
+pub enum PauseAnswer {
     Map(Box<ClusterMap>),
     /// What PD waits for before it begins one.
     Waits(Vec<String>),
@@ -24,7 +24,7 @@ impl Cluster {
     }
 
     /// Asks PD to begin a pause.
-    pub(crate) async fn pause_split(
+    pub async fn pause_split(
         &self,
         name: &str,
         staging: NamespaceId,
@@ -51,11 +51,7 @@ impl Cluster {
     }
 
     /// Sends a request that PD answers with the map.
-    pub(crate) async fn advance_split(
-        &self,
-        name: &str,
-        request: SplitRequest,
-    ) -> Result<ClusterMap> {
+    pub async fn advance_split(&self, name: &str, request: SplitRequest) -> Result<ClusterMap> {
         match self.ask_split(name, request, false).await? {
             PdResponse::Map { map } => Ok(*map),
             _ => Err(unexpected()),

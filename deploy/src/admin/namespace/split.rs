@@ -11,7 +11,7 @@ use crate::progress::Progress;
 use crate::serve::{self, Stop};
 use clap::Args;
 use flotilla_backup::cluster::Cluster;
-use flotilla_backup::split::{Event, Finished, Splitter};
+use flotilla_split::{Event, Finished, Splitter};
 use flotilla_topology::api::{ClusterMap, NamespaceInfo, SplitProgress, SplitRequest};
 use flotilla_topology::policy::SplitPhase;
 use flotilla_topology::units::{format_size, parse_duration};

@@ -3,6 +3,8 @@
 //!
 //! All state is in PD and in the groups, so the command may be killed at any time. A later run
 //! takes the children over, and an earlier one that is still alive then ends with an error.
+//!
+//! This crate is internal to Flotilla: its API may change in any release.
 
 mod copy;
 mod estimate;
@@ -16,12 +18,11 @@ mod staging;
 mod stop;
 mod waiting;
 
-#[doc(hidden)]
 pub use stop::stop_at;
 
-use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
-use crate::error::{Error, Result};
 use copy::Copier;
+use flotilla_backup::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
+use flotilla_backup::{Error, Result};
 use flotilla_group::messages::backup::{Answer, Position, Step};
 use flotilla_group::messages::split::{CopyCheckpoint, SplitStep};
 use flotilla_topology::api::{

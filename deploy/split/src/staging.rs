@@ -1,8 +1,8 @@
 //! One staging namespace as PD sees it. Only a map says what a request has achieved.
 
-use crate::cluster::Cluster;
-use crate::error::{Error, Result};
-use crate::log::Warnings;
+use flotilla_backup::cluster::Cluster;
+use flotilla_backup::log::Warnings;
+use flotilla_backup::{Error, Result};
 use flotilla_topology::api::{ClusterMap, SplitProgress, SplitRequest, SplitRole};
 use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
 use std::time::{Duration, Instant};

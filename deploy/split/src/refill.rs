@@ -3,9 +3,9 @@
 //! The parent stays frozen, so all its snapshots have the same rows and no log is replayed.
 
 use super::parent::{Parent, Setback, Shared, step};
-use crate::cluster::LEADER_TIMEOUT;
-use crate::error::Error;
 use bytes::Bytes;
+use flotilla_backup::Error;
+use flotilla_backup::cluster::LEADER_TIMEOUT;
 use flotilla_group::messages::backup::Position;
 use flotilla_group::messages::split::{SplitState, SplitStep};
 use flotilla_topology::api::GroupInfo;

@@ -1,6 +1,6 @@
 //! Limits the wait for PD's conditions for a pause, and picks the reasons to show. No I/O.
 
-use crate::error::{Error, Result};
+use flotilla_backup::{Error, Result};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

@@ -4,9 +4,9 @@
 use super::copy::{Copier, TAILS_AT_ONCE};
 use super::parent::{Parent, Setback, all, step};
 use super::staging::{Stage, await_pd};
-use crate::cluster::{Cluster, PauseAnswer};
-use crate::error::Error;
-use crate::log::GROUP_TIMEOUT;
+use flotilla_backup::Error;
+use flotilla_backup::cluster::{Cluster, PauseAnswer};
+use flotilla_backup::log::GROUP_TIMEOUT;
 use flotilla_group::messages::backup::Call;
 use flotilla_group::messages::split::SplitStep;
 use flotilla_topology::api::SplitRequest;

@@ -1,6 +1,6 @@
 //! Lets a test stop the command in a state, with `FLOTILLA_SPLIT_STOP_AT`.
 
-use crate::error::blocking;
+use flotilla_backup::blocking;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// With the feature `lab`, waits for standard input the first time that the chosen state is
