@@ -78,7 +78,7 @@ impl Child {
 
 /// The checkpoint from which all children can continue. A child without one is empty. The parent's
 /// log is retained from `held` on.
-pub(super) fn slowest(held: Position, children: &[Option<CopyCheckpoint>]) -> CopyCheckpoint {
+fn slowest(held: Position, children: &[Option<CopyCheckpoint>]) -> CopyCheckpoint {
     let known = children.iter().flatten();
     let log = known.clone().map(|it| it.log).min_by_key(|it| it.log_id.index).unwrap_or(held);
     match known.min_by_key(|it| (it.next_row.is_none(), it.next_row.clone())) {
@@ -102,13 +102,22 @@ pub(super) struct Feed {
 }
 
 impl Feed {
-    pub(super) fn new(
+    fn new(run: u64, routing: Routing, children: Vec<Child>, checkpoint: CopyCheckpoint) -> Feed {
+        Feed { run, routing, children, skipped: Vec::new(), checkpoint, latest: 0 }
+    }
+
+    /// Continues from what the children have stored: see [`slowest`]. A child keeps its earlier
+    /// checkpoint while it has only a part of a batch. So an empty batch takes that back to this
+    /// run's start, before any row goes back in time.
+    pub(super) fn resume(
         run: u64,
         routing: Routing,
         children: Vec<Child>,
-        checkpoint: CopyCheckpoint,
+        (held, stored): (Position, &[Option<CopyCheckpoint>]),
     ) -> Feed {
-        Feed { run, routing, children, skipped: Vec::new(), checkpoint, latest: 0 }
+        let mut feed = Feed::new(run, routing, children, slowest(held, stored));
+        feed.checkpoint_all();
+        feed
     }
 
     /// Adds the operations of the next entries of the log.

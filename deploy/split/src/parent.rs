@@ -4,7 +4,7 @@
 
 use super::Event;
 use super::estimate::Estimate;
-use super::feed::{Child, Feed, FeedError, batch_bytes, slowest};
+use super::feed::{Child, Feed, FeedError, batch_bytes};
 use super::pace::Round;
 use super::stop::stop_at;
 use bytes::Bytes;
@@ -221,13 +221,10 @@ impl<'a> Parent<'a> {
         let begun =
             children.iter().map(|it| step(cluster, it.group, begin.clone(), LEADER_TIMEOUT));
         let states = all(CHILDREN_AT_ONCE, begun).await?;
-        let checkpoint = slowest(held, &Vec::from_iter(states.into_iter().map(|it| it.checkpoint)));
+        let stored = Vec::from_iter(states.into_iter().map(|it| it.checkpoint));
+        let feed = Feed::resume(run, shared.routing, children, (held, &stored));
         let stored_bytes = shared.sizes.get(&group).copied().unwrap_or(0);
-        shared.estimate.borrow_mut().add(group, info.slots.last, stored_bytes, &checkpoint);
-        let mut feed = Feed::new(run, shared.routing, children, checkpoint);
-        // A child keeps its earlier checkpoint while it has only a part of a batch. So an empty
-        // batch takes that back to this run's start, before any row goes back in time.
-        feed.checkpoint_all();
+        shared.estimate.borrow_mut().add(group, info.slots.last, stored_bytes, &feed.checkpoint);
         let frozen = SplitState::default();
         Ok(Parent { shared, group, feed, hold_moved: Instant::now(), frozen, is_retired: false })
     }

@@ -49,6 +49,17 @@ fn apply(rows: &mut Rows, op: RowOp) {
 }
 
 #[test]
+fn a_child_that_was_ahead_stores_the_start_of_the_new_run_before_any_row() {
+    let children = Vec::from([0, 1].map(|it| Child::new(GroupId(it), SlotRange::partition(it, 4))));
+    let ahead = CopyCheckpoint { log: at(9), next_row: None, bytes: 100 };
+    let mut feed = Feed::resume(7, Default::default(), children, (at(4), &[Some(ahead), None]));
+    let start = feed.checkpoint.clone();
+    feed.add_rows(vec![(key(1), Bytes::new())], None).unwrap();
+    assert_eq!(start.next_row, Some(Bytes::new()));
+    assert_eq!(take(&mut feed.children[0])[0], (1, Vec::new(), start));
+}
+
+#[test]
 fn only_the_last_batch_of_an_entry_moves_the_checkpoint() {
     let mut feed = feed(slowest(at(4), &[None, None]));
     feed.add_log([vec![put(1, BATCH_BYTES), put(2, 1), put(3, 1)]], at(5)).unwrap();

@@ -119,7 +119,17 @@ impl RowCache {
 
     /// The cached result of a scan, if it holds for a read with the watermark `note`.
     pub(crate) fn get_scan(&self, scan: &ScanKey, note: u64) -> Option<Bytes> {
-        let row = self.rows.get(&scan.hash)?;
+        self.current_scan(scan, note, || self.rows.get(&scan.hash))
+    }
+
+    #[inline]
+    fn current_scan(
+        &self,
+        scan: &ScanKey,
+        note: u64,
+        look_up: impl FnOnce() -> Option<Row>,
+    ) -> Option<Bytes> {
+        let row = look_up()?;
         // Checked after the lookup: a later read may have cached the result of a later write.
         let is_current = self.last_writes.are_below(scan.bucket, note.min(row.cached_at));
         is_current.then(|| row.value_for(&scan.key))??
@@ -130,5 +140,45 @@ impl RowCache {
         if self.last_writes.are_below(scan.bucket, note) {
             self.rows.insert(scan.hash, Row::new(&scan.key, Some(result), note));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_model::Type;
+    use flotilla_topology::slot::Slot;
+
+    const TABLET: TabletId = TabletId(1);
+
+    /// A cache with the result `old` of a scan of a hash, and the watermark of that read.
+    fn cached() -> (RowCache, ScanKey, u64) {
+        let (cache, fields) =
+            (RowCache::new(1 << 20), keys::elements_under(Slot(1), b"h", Type::Hash, b""));
+        let (scan, note) =
+            (cache.scan_key(TABLET, &fields, false, None).unwrap(), cache.emptied.note());
+        cache.fill_scan(&scan, note, &Bytes::from("old"));
+        assert_eq!(cache.get_scan(&scan, note), Some(Bytes::from("old")));
+        (cache, scan, note)
+    }
+
+    #[test]
+    fn a_read_gets_no_result_that_was_cached_after_a_write_during_its_lookup() {
+        let (cache, scan, note) = cached();
+        let found = cache.current_scan(&scan, note, || {
+            let field = TABLET.key(&keys::element(Slot(1), b"h", Type::Hash, b"f"));
+            cache.write(&[(field, Some(Bytes::new()))], || ());
+            cache.fill_scan(&scan, cache.emptied.note(), &Bytes::from("new"));
+            cache.rows.get(&scan.hash)
+        });
+        assert_eq!(found, None);
+        assert_eq!(cache.get_scan(&scan, cache.emptied.note()), Some(Bytes::from("new")));
+    }
+
+    #[test]
+    fn a_rewind_invalidates_every_cached_scan() {
+        let (cache, scan, _) = cached();
+        cache.write(&[(TABLET.key(&[keys::HOME_LOCAL]), Some(Bytes::new()))], || ());
+        assert_eq!(cache.get_scan(&scan, cache.emptied.note()), None);
     }
 }
