@@ -85,6 +85,10 @@ pub(super) fn convert(txn: &mut Txn<'_>, key: &mut Key) {
 
 /// Whether a medium or large value that arrives whole, with this timestamp, is stored in chunks.
 fn needs_chunks(txn: &Txn<'_>, key: &Key, theirs: &Head, stamp: Stamp) -> bool {
+    #[cfg(test)]
+    if txn.never_chunks {
+        return false;
+    }
     if is_large_inline(&key.name, theirs) {
         return stores_chunks(txn);
     }

@@ -1,6 +1,6 @@
-//! Large strings between three clusters. Each has a twin at format level 1, which ships whole
-//! values and is the oracle: after every step both must show the same. No patch may lack its base,
-//! and no chunk may be left over.
+//! Large strings between three clusters. Each has a twin that stores and ships whole values, and is
+//! the oracle: after every step both must show the same. No patch may lack its base, and no chunk may
+//! be left over.
 
 use super::large_strings::{chunk_rows, filled, position, seeds, set_level, words};
 use super::redis::Rng;
@@ -74,13 +74,16 @@ fn is_patch(effect: &Effect) -> bool {
 impl Mesh {
     fn new(seed: u64) -> Mesh {
         let mut rng = Rng::new(seed);
-        // Deletes yield from level 5, so the twins are no oracle there.
-        let is_level_5 = seed % 5 == 4;
         let cluster = |own: usize| {
             let mut worlds = [0, 1].map(|_| World::new(id(own).0, true));
             worlds[0].flight_max = rng.roll(3);
-            worlds[0].policy.shipped_level = FormatLevel(4 + u8::from(is_level_5));
-            set_level(&mut worlds[1], FormatLevel::ONE);
+            // Deletes yield from level 5, so only earlier levels have release 0.1.0 as their twin.
+            if seed.is_multiple_of(2) {
+                worlds[1].never_chunks = true;
+            } else {
+                worlds[0].policy.shipped_level = FormatLevel::FOUR;
+                set_level(&mut worlds[1], FormatLevel::ONE);
+            }
             let others = (0..3).filter(|other| *other != own);
             let told = others.map(|other| (id(other), VersionVector::new())).collect();
             Cluster { worlds, log: Vec::new(), cursors: [0; 3], heard: VersionVector::new(), told }
@@ -92,7 +95,7 @@ impl Mesh {
             clusters,
             now: 10,
             is_fenced: false,
-            compares_twins: !is_level_5,
+            compares_twins: true,
             written: vec![Reply::Null],
             patches_of_lost_versions: 0,
         }
@@ -276,6 +279,7 @@ impl Mesh {
             assert_eq!(world.digest(self.now), digest, "seed {}", self.seed);
             assert!(twin.digest(self.now) == digest || !self.compares_twins, "seed {}", self.seed);
             assert_eq!(lost_origins(world), [], "seed {}", self.seed);
+            assert_eq!(chunk_rows(twin), 0, "seed {}", self.seed);
             world.cmd("DEL a b");
             assert!(
                 chunk_rows(world) == 0 || !lost_origins(world).is_empty(),

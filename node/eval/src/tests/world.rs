@@ -73,6 +73,7 @@ pub(super) struct World {
     pub(super) synced: Synced,
     pub(super) slots: SlotRange,
     pub(super) needs_tick: bool,
+    pub(super) never_chunks: bool,
     /// How many stored rows the last command read.
     pub(super) rows_read: usize,
     /// How many RocksDB tombstones the last command skipped.
@@ -113,6 +114,7 @@ impl World {
             synced: if synced { Synced::Always } else { Synced::No },
             slots: SlotRange::ALL,
             needs_tick: false,
+            never_chunks: false,
             rows_read: 0,
             stepped: 0,
             order_scans: 0,
@@ -187,6 +189,7 @@ impl World {
         };
         let mut txn =
             Txn::new(View::new(&rows, &mut self.overlay), context).with_policy(&self.policy);
+        txn.never_chunks = self.never_chunks;
         if let Some(marks) = &self.marks {
             txn = txn.with_marks(marks);
         }

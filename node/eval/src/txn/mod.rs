@@ -106,6 +106,9 @@ pub struct Txn<'a> {
     postponed: Cell<bool>,
     steps: Option<plan::StepLimits>,
     plan: Option<Box<plan::Plan>>,
+    /// Makes it an oracle for chunked strings, with the same merge rules.
+    #[cfg(test)]
+    pub(crate) never_chunks: bool,
 }
 
 /// A key as a command sees it.
@@ -186,6 +189,8 @@ impl<'a> Txn<'a> {
             postponed: Cell::new(false),
             steps: None,
             plan: None,
+            #[cfg(test)]
+            never_chunks: false,
         }
     }
 

@@ -300,6 +300,10 @@ impl Txn<'_> {
 
     /// Moves a medium or large value from the register into chunks, whose rows get `parts`.
     pub(crate) fn move_to_chunks(&mut self, key: &mut Key, parts: Parts) {
+        #[cfg(test)]
+        if self.never_chunks {
+            return;
+        }
         let Some((stamp, value)) = chunkable(&key.name, &key.head) else { return };
         let origin = if self.is_synced() { stamp.cluster } else { self.context.origin.cluster };
         let role = if key.parts.contains(Parts::REGISTER) { Role::Written } else { Role::Received };
