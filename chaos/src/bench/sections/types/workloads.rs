@@ -64,7 +64,7 @@ const fn workload(
     Workload { name, effect, per_mille, reply, template }
 }
 
-pub(super) static DATASETS: [Dataset; 10] = [
+pub(super) static DATASETS: [Dataset; 11] = [
     Dataset {
         value_bytes: 128,
         loads: &[(250, |s| format!("SET k:{} ?", s.each(4)))],
@@ -72,6 +72,17 @@ pub(super) static DATASETS: [Dataset; 10] = [
             workload("get", Read, 2000, Values(1), |s| format!("GET k:{}", s.any(4))),
             workload("set", Write, 750, Values(1), |s| format!("SET k:{} ?", s.any(1))),
             workload("incr", Write, 750, Count, |s| format!("INCR n:{}", s.any(10))),
+        ],
+    },
+    // A number may have counter totals, so it takes other paths than a string.
+    Dataset {
+        value_bytes: 0,
+        loads: &[(250, |s| format!("SET k:{} {}", s.each(4), s.number))],
+        workloads: &[
+            workload("get-number", Read, 2000, Values(1), |s| format!("GET k:{}", s.any(4))),
+            workload("set-number", Write, 750, Values(1), |s| {
+                format!("SET k:{} {}", s.any(1), s.number)
+            }),
         ],
     },
     Dataset {
