@@ -134,7 +134,7 @@ test-units:
 test-sources: lint-sources
 	nice python3 deploy/tests/playbooks/limits.py
 
-test-extra: test-rustdoc test-dependencies test-slow test-packaged test-install test-stock ## runs all slow checks
+test-extra: test-rustdoc test-dependencies calibrate fuzz test-slow test-packaged test-install test-stock ## runs all slow checks
 	cargo clippy $(CHECKED) $(PACKAGED) -- $(DENY)
 
 test-rustdoc: rocksdb-$(ROCKSDB) sources ## checks the links in the API documentation
