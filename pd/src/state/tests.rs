@@ -22,6 +22,8 @@ mod health;
 
 mod homes;
 
+mod incomplete;
+
 mod laws;
 
 mod levels;

@@ -179,11 +179,8 @@ fn try_in_two_regions(demo: &Demo, gate: Gate) {
 fn clients_the_status_and_load_balancers_agree_on_each_gate_of_one_region() {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));
-    // A pause may last 16 round trips. Without moves, a second node stays without a replica.
-    demo.restart_with("east-n1", |config| {
-        let raft = config.entry("raft").or_insert(toml::Table::new().into());
-        raft.as_table_mut().unwrap().insert("rtt_ms".into(), 1_000.into());
-    });
+    demo.lengthen_split_pauses("east-n1");
+    // Without moves, a second node stays without a replica.
     demo.does(&words("operations pause"));
     assert_open(&demo);
     Gate::ALL.iter().for_each(|gate| try_in_one_region(&demo, *gate));

@@ -216,12 +216,18 @@ fn no_copy_moves_the_home_and_leaves_each_copy_to_the_operator() {
 /// Replaces west's groups, and starts it from its earlier disks while east is down. Once it has
 /// recovered, these regions are split.
 fn restore_west_after(replace: impl Fn(&Demo), regions: &[&str]) {
+    restore_west_between(|_| (), replace, regions);
+}
+
+/// The same, with disks from after `prepare`. `replace` leaves a strict home in east.
+fn restore_west_between(prepare: impl Fn(&Demo), replace: impl Fn(&Demo), regions: &[&str]) {
     let _machine = busy();
     let demo = start(false);
     let diagnosis = Diagnosis(&demo);
+    prepare(&demo);
     demo.copy_west();
     demo.restart_west();
-    demo.is_protected("east");
+    demo.wait_healthy();
     replace(&demo);
     let load = Load::start([REGIONS.map(|it| demo.address(it, 0, "resp"))], count);
     load.advance(100);
@@ -232,10 +238,11 @@ fn restore_west_after(replace: impl Fn(&Demo), regions: &[&str]) {
     demo.ctl(&["kill", "east"]);
     demo.ctl(&["restart", "west"]);
     assert_eq!(partitions_in(&demo, "west"), 1);
-    let (mut west, began) = (demo.redis("west", 0), Instant::now());
+    let (mut west, began, was_home) =
+        (demo.redis("west", 0), Instant::now(), is_home(&demo, "west"));
     while began.elapsed() < 3 * TAKEOVER {
         west.try_call(&["SET", "counter", "stale"]).expect_err("the old copy takes no write");
-        assert!(!is_home(&demo, "west"), "the old copy has taken over");
+        assert!(was_home || !is_home(&demo, "west"), "the old copy has taken over");
         std::thread::sleep(Duration::from_millis(100));
     }
 
@@ -283,4 +290,55 @@ fn a_standby_from_disks_of_before_its_split_takes_no_write_and_recovers() {
 #[ignore = "slow: run by make test-extra"]
 fn a_standby_from_disks_of_before_both_splits_takes_no_write_and_recovers() {
     restore_west_after_split_of(&REGIONS);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_former_home_from_disks_of_before_both_splits_takes_no_write_and_recovers() {
+    let switch = |demo: &Demo, to: &str| {
+        demo.moves_home(&["switchover", "--to", to]);
+        demo.is_protected(to);
+    };
+    let split = |demo: &Demo| {
+        switch(demo, "east");
+        Splitting::start_in(demo, &REGIONS, PARTITIONS, None).finish();
+    };
+    restore_west_between(|demo| switch(demo, "west"), split, &REGIONS);
+}
+
+/// The old disks have a higher epoch of the home than the new namespace.
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_former_home_from_disks_of_before_a_drop_in_all_regions_takes_no_write_and_recovers() {
+    let switch = |demo: &Demo| {
+        demo.moves_home(&words("switchover --to west"));
+        demo.is_protected("west");
+    };
+    let create_again = |demo: &Demo| {
+        demo.moves_home(&words("namespace home default west --manual"));
+        for region in REGIONS {
+            demo.does(&["namespace", "drop", "default", "--yes", "--cluster", region]);
+        }
+        let create = "namespace create default --partitions 1 --replicas 1 --home east";
+        demo.does(&words(&format!("{create} --all-clusters")));
+        demo.automate(&["--wait-regions", "1", "--strict"]);
+        demo.is_protected("east");
+        let mut east = demo.redis("east", 0);
+        east.becomes(&["SET", "counter", "0"], "OK");
+        fill(&mut east, 0..KEYS, 100);
+    };
+    restore_west_between(switch, create_again, &REGIONS);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_standby_from_disks_of_a_manual_period_takes_no_write_and_recovers() {
+    let manual =
+        |demo: &Demo| drop(demo.moves_home(&words("namespace home default east --manual")));
+    let split = |demo: &Demo| {
+        demo.automate(&["--wait-regions", "1", "--strict"]);
+        demo.is_protected("east");
+        Splitting::start_in(demo, &REGIONS, PARTITIONS, None).finish();
+    };
+    restore_west_between(manual, split, &REGIONS);
 }

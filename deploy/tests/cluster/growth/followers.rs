@@ -2,7 +2,8 @@
 
 use super::command::{Diagnosis, Splitting, expect_partitions, map};
 use crate::harness::{
-    Demo, LEVEL_UNKNOWN, Process, busy, flotilla, json, moment, path, refused, select, send,
+    Demo, LEVEL_UNKNOWN, Process, busy, ensure, eventually, flotilla, json, moment, path, refused,
+    select, send,
 };
 use crate::tools::backup::archive::{caught_up, follow};
 use crate::tools::backup::data::{Writers, assert_same, contents, fill_every_type};
@@ -117,6 +118,25 @@ impl<'a> Followers<'a> {
         let sql = "SELECT count(DISTINCT value) FROM changes WHERE key = 'mark'";
         assert_eq!(self.export.query(sql)[0][0], rounds);
     }
+}
+
+#[test]
+fn a_backup_that_begins_before_the_swap_and_ends_after_it_restores_every_key() {
+    let _machine = busy();
+    let demo = start();
+    demo.lengthen_split_pauses("east-n1");
+    let (backup, (_, expected)) = (demo.file("backup").display().to_string(), change(&demo, 1));
+    let sealed = Splitting::start(&demo, 4, Some("sealed"));
+    let line = ["backup", "--out", &backup, "--namespace", "default", "--state", &demo.state];
+    let mut running = Process::start(&line, &demo.file("backup.log"));
+    eventually("the backup has begun", || ensure(demo.file("backup").exists(), running.output()));
+    assert!(running.ended().is_none(), "{}", running.output());
+    sealed.finish();
+    assert!(running.wait().success(), "{}", running.output());
+    demo.does(&["restore", "--from", &backup, "--into", "copy"]);
+    assert_same(&contents(&mut select(demo.redis("east", 0), "copy")), &expected);
+    assert_eq!(map(&demo).namespace_named("copy").unwrap().spec.partitions, 4);
+    demo.stop();
 }
 
 #[test]

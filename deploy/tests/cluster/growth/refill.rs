@@ -60,11 +60,8 @@ fn refill_with(line: &str) {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));
     let (diagnosis, address) = (Diagnosis(&demo), demo.address("east", 0, "resp"));
-    // A pause may last 16 round trips, which leaves time to stop a node within it.
-    demo.restart_with("east-n1", |config| {
-        let raft = config.entry("raft").or_insert(toml::Table::new().into());
-        raft.as_table_mut().unwrap().insert("rtt_ms".into(), 400.into());
-    });
+    // That leaves time to stop a node within the pause.
+    demo.lengthen_split_pauses("east-n1");
     demo.ctl(&["add-node", "east"]);
     demo.wait_healthy();
     let (key, value) = (|n: u64| format!("k:{n}"), |n: u64| format!("{MARKER}{n}"));

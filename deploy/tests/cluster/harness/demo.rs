@@ -129,6 +129,14 @@ impl Demo {
         });
     }
 
+    /// Restarts a node with a long round trip. The pause of a split may last 16 of them.
+    pub fn lengthen_split_pauses(&self, node: &str) {
+        self.restart_with(node, |config| {
+            let raft = config.entry("raft").or_insert(toml::Table::new().into());
+            raft.as_table_mut().unwrap().insert("rtt_ms".into(), 1_000.into());
+        });
+    }
+
     /// A path for a file of the test, which is removed with the demo.
     pub fn file(&self, name: &str) -> PathBuf {
         Path::new(&self.state).with_file_name(name)

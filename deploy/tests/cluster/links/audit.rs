@@ -1,6 +1,6 @@
 //! Syncers compare clusters all the time: they say nothing wrong under load, and find what was lost.
 
-use crate::harness::{Demo, Load, Redis, busy, eventually, metric, output_text};
+use crate::harness::{Demo, Load, Process, Redis, busy, ensure, eventually, metric, output_text};
 use flotilla_group::messages::sync::{
     Answer, BatchResult, CursorsAnswer, CursorsRequest, RemoteAnswer, RemoteBatch,
 };
@@ -136,6 +136,47 @@ fn problems(demo: &Demo, cluster: &str) -> Vec<String> {
     all.into_iter().filter(|line| line.contains("differ in")).collect()
 }
 
+/// Has east write the key `lost`, and west skip it while their link stays live.
+fn lose_a_write_unnoticed(demo: &Demo) {
+    demo.does(&["link", "pause", "west", "--cluster", "east"]);
+    demo.link_becomes("east", "it is paused", |link| link["state"] == "paused");
+    demo.redis("east", 0).call(&["SET", "lost", "v"]);
+    // The second report from now on was made after the write.
+    for _ in 0..2 {
+        let applied = || status(demo, "east").replicas[0].applied;
+        let before = applied();
+        eventually("PD has a later position", || {
+            (applied() != before).then_some(()).ok_or_else(String::new)
+        });
+    }
+    tokio::runtime::Runtime::new().unwrap().block_on(skip_what_waits(demo, Slot::of(b"lost")));
+    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_forced_rejoin_that_is_killed_after_the_raise_and_repeated_repairs_an_unnoticed_loss() {
+    let _machine = busy();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
+    lose_a_write_unnoticed(&demo);
+    demo.redis("east", 0).call(&["SET", "later", "v"]);
+    demo.redis("west", 0).becomes(&["MGET", "later", "lost"], "v nil");
+    assert!(demo.rejoin_west().contains("nothing to do"), "no link shows the loss");
+
+    let line = ["link", "rejoin", "west", "--force", "--state", &demo.state];
+    let mut forced = Process::start(&line, &demo.file("rejoin.log"));
+    eventually("the incarnation is raised, and all rows are requested", || {
+        let output = forced.output();
+        ensure(output.contains("all rows are being compared"), output)
+    });
+    forced.kill();
+    demo.rejoin_west();
+    assert_eq!(demo.status_of("west").map.incarnation.0, 2);
+    assert_eq!(demo.redis("west", 0).call(&["MGET", "later", "lost"]), "v v");
+    demo.verify_equal();
+    demo.stop();
+}
+
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_standby_that_differs_from_its_home_refills_itself() {
@@ -143,19 +184,7 @@ fn a_standby_that_differs_from_its_home_refills_itself() {
     let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
     demo.moves_home(&["namespace", "home", "default", "east"]);
     compare_often(&demo);
-    demo.does(&["link", "pause", "west", "--cluster", "east"]);
-    demo.link_becomes("east", "it is paused", |link| link["state"] == "paused");
-    demo.redis("east", 0).call(&["SET", "lost", "v"]);
-    // The second report from now on was made after the write.
-    for _ in 0..2 {
-        let applied = || status(&demo, "east").replicas[0].applied;
-        let before = applied();
-        eventually("PD has a later position", || {
-            (applied() != before).then_some(()).ok_or_else(String::new)
-        });
-    }
-    tokio::runtime::Runtime::new().unwrap().block_on(skip_what_waits(&demo, Slot::of(b"lost")));
-    demo.does(&["link", "resume", "west", "--cluster", "east"]);
+    lose_a_write_unnoticed(&demo);
     demo.redis("west", 0).becomes(&["GET", "lost"], "v");
     assert!(demo.log("west-syncer").contains("audit found slots that differ"));
     demo.stop();

@@ -2,6 +2,7 @@
 
 use crate::harness::{Demo, alone, output_text};
 use rustix::process::{Pid, Signal, kill_process};
+use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -40,15 +41,44 @@ fn on_a_third_of_a_core(demo: &Demo, work: impl FnOnce()) {
     });
 }
 
-/// The terms of all groups in both clusters.
-fn terms(demo: &Demo) -> Vec<u64> {
-    let replicas = ["east", "west"].into_iter().flat_map(|name| demo.status_of(name).replicas);
-    replicas.filter(|replica| replica.leads).map(|replica| replica.term).collect()
+/// The term of each group in both clusters. A group has it even while it has no leader.
+fn terms(demo: &Demo) -> BTreeMap<(&'static str, u32), u64> {
+    let mut terms = BTreeMap::new();
+    for name in ["east", "west"] {
+        for replica in demo.status_of(name).replicas {
+            let term = terms.entry((name, replica.group.0)).or_default();
+            *term = replica.term.max(*term);
+        }
+    }
+    terms
+}
+
+/// Prints each group's terms if the test fails.
+struct Elections<'a> {
+    demo: &'a Demo,
+    before: BTreeMap<(&'static str, u32), u64>,
+}
+
+impl Elections<'_> {
+    fn count(&self) -> u64 {
+        terms(self.demo).values().sum::<u64>() - self.before.values().sum::<u64>()
+    }
+}
+
+impl Drop for Elections<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            for (group, term) in terms(self.demo) {
+                let before = self.before[&group];
+                eprintln!("{group:?}: term {before} to {term}, {} elections", term - before);
+            }
+        }
+    }
 }
 
 fn settles_after_a_restart(demo: Demo) {
     demo.does(&["status", "--wait", "--timeout", "60s"]);
-    let before = terms(&demo);
+    let elections = Elections { demo: &demo, before: terms(&demo) };
     let datacenters = ["east", "west"];
     datacenters.iter().for_each(|name| drop(demo.ctl(&["kill", name])));
     on_a_third_of_a_core(&demo, || {
@@ -63,10 +93,11 @@ fn settles_after_a_restart(demo: Demo) {
             west.call(&["SELECT", database]);
             west.becomes(&["GET", "k"], database);
         }
-        let elections = terms(&demo).iter().sum::<u64>() - before.iter().sum::<u64>();
-        println!("healthy after {took:.1?}; {elections} elections in {} groups", before.len());
-        assert!(elections <= 6 * before.len() as u64);
+        let (count, groups) = (elections.count(), elections.before.len() as u64);
+        println!("healthy after {took:.1?}; {count} elections in {groups} groups");
+        assert!(count <= 6 * groups);
     });
+    drop(elections);
     demo.stop();
 }
 

@@ -71,7 +71,8 @@ impl Engine {
         self.property("rocksdb.live-sst-files-size")
     }
 
-    pub(super) fn set_options(&self, named: &[(&str, String)]) -> Result<(), EngineError> {
+    /// Changes mutable RocksDB options of the rows.
+    pub fn set_options(&self, named: &[(&str, String)]) -> Result<(), EngineError> {
         let options: Vec<_> = named.iter().map(|(name, value)| (*name, value.as_str())).collect();
         Ok(self.db.set_options_cf(self.data(), &options)?)
     }

@@ -55,11 +55,9 @@ impl GroupKeeper {
         group.raft.set_voters(&next).await
     }
 
-    /// The index at which a new replica has caught up, by entries and by bytes. Only the leader
-    /// holds the log for it, so before that a change of leaders may cost it another snapshot.
     fn caught_up_at(&self, group: &Group, status: &RaftStatus) -> u64 {
         let by_bytes = self.recent_indexes.lock().get(&group.context.group).copied();
-        status.last_index.saturating_sub(VOTER_LAG_MAX).max(by_bytes.unwrap_or(0)).max(1)
+        caught_up_at(status.last_index, by_bytes)
     }
 
     /// Whether a leader is sending a snapshot, or a new replica is still reading the log after it.
@@ -70,6 +68,12 @@ impl GroupKeeper {
         learners.any(|(id, it)| is_alive(map, &it.name) && far_behind.contains(&status.matched(id)))
             || !super::snapshots(group).is_empty()
     }
+}
+
+/// The index at which a new replica has caught up, by entries and by bytes. Only the leader holds
+/// the log for it, so before that a change of leaders may cost it another snapshot.
+fn caught_up_at(last_index: u64, by_bytes: Option<u64>) -> u64 {
+    last_index.saturating_sub(VOTER_LAG_MAX).max(by_bytes.unwrap_or(0)).max(1)
 }
 
 fn is_alive(map: &ClusterMap, node: &str) -> bool {
@@ -133,6 +137,15 @@ fn next_voters(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_replica_needs_an_entry_and_may_lack_neither_many_entries_nor_many_bytes() {
+        let last = 5 * VOTER_LAG_MAX;
+        assert_eq!(caught_up_at(3, None), 1, "an empty replica has not caught up");
+        assert_eq!(caught_up_at(last, None), last - VOTER_LAG_MAX);
+        assert_eq!(caught_up_at(last, Some(2)), last - VOTER_LAG_MAX);
+        assert_eq!(caught_up_at(last, Some(last - 1)), last - 1, "the last entries are large");
+    }
 
     /// The next voters under leader 1, while replicas 5 and 9 are dead.
     fn next(configs: &[&[u64]], wanted: &[u64], have_log: &[u64]) -> Option<Vec<u64>> {

@@ -1,7 +1,9 @@
 //! A copy that a repair or a forced recovery has left incomplete never replaces a better one.
 
-use super::{files, flip, missing, newest_log, used, value, write};
-use crate::harness::{Demo, Process, busy, eventually, flotilla, light, output_text, refuses};
+use super::{files, flip, key, missing, newest_log, used, value, write};
+use crate::harness::{
+    Demo, Process, Redis, busy, eventually, flotilla, light, output_text, refuses,
+};
 use std::ops::Range;
 use std::path::Path;
 
@@ -192,6 +194,49 @@ fn a_repaired_home_accepts_no_write_or_token_until_its_standby_has_refilled_it()
     assert_eq!(missing(&mut demo.redis("east", 0), 0..KEYS), [0; 0]);
     demo.redis("east", 0).becomes(&["SET", "open", "now"], "OK");
     becomes_healthy(&demo);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_write_that_is_forwarded_to_a_repaired_home_sees_the_refilled_keys() {
+    let _machine = light();
+    let demo = filled(Some(&[]));
+    let mut west = Redis::new(&demo.address("west", 0, "forwarding"));
+    west.becomes(&["SET", "forwarded", "1"], "OK");
+    demo.does(&["link", "pause", "east", "--cluster", "west"]);
+    let _east = drop_rows(&demo, "east");
+    demo.status_says("the home `east` has an incomplete copy");
+    let lost = key(missing(&mut demo.redis("east", 0), 0..KEYS)[0]);
+    let claim = ["SET", &lost, "second owner", "NX"];
+    let refusal = west.try_call(&claim).expect_err("the home lacks the key");
+    assert!(refusal.starts_with("TRYAGAIN"), "{refusal}");
+    demo.does(&["link", "resume", "east", "--cluster", "west"]);
+    assert_eq!(west.accepts(&claim, &[]), "nil");
+    has_all_keys(&demo, "east", 0);
+    becomes_healthy(&demo);
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn of_two_standbys_the_whole_one_takes_over_and_refills_the_repaired_one() {
+    let _machine = busy();
+    let demo = filled_with(THREE_REGIONS, Some(WAITING));
+    has_all_keys(&demo, "north", 0);
+    demo.is_protected("east");
+    damage(&demo, "west");
+    repair(&demo, "west");
+    demo.ctl(&["kill", "east"]);
+    let _west = start(&demo, "west");
+    demo.redis("north", 0).becomes(&["SET", "later", "1"], "OK");
+    has_all_keys(&demo, "north", 0);
+    has_all_keys(&demo, "west", 0);
+    demo.ctl(&["restart", "east"]);
+    becomes_healthy(&demo);
+    demo.redis("east", 0).becomes(&["GET", "later"], "1");
+    demo.verify_equal();
     demo.stop();
 }
 

@@ -39,3 +39,28 @@ pub(super) async fn await_low_pressure(engine: Arc<Engine>) -> io::Result<bool> 
     }
     Ok(false)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_engine::tuning::EngineConfig;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_copy_waits_while_the_store_throttles_writes_and_goes_on_once_it_has_caught_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineConfig::for_memory(64 << 20)).unwrap();
+        assert!(await_low_pressure(engine.clone()).await.unwrap());
+        let pause = |it: bool| engine.set_options(&[("disable_auto_compactions", it.to_string())]);
+        pause(true).unwrap();
+        engine.set_disk_scarce(true).unwrap();
+        while engine.pressure() < PRESSURE_MAX {
+            engine.write(|batch| batch.put_cf(engine.data(), b"row", b"value")).unwrap();
+            engine.flush().unwrap();
+        }
+        engine.throttle().set(engine.pressure(), Instant::now());
+        let mut waiting = std::pin::pin!(await_low_pressure(engine.clone()));
+        assert!(tokio::time::timeout(4 * POLL_INTERVAL, &mut waiting).await.is_err());
+        pause(false).unwrap();
+        assert!(waiting.await.unwrap());
+    }
+}
