@@ -44,6 +44,8 @@ pub use homes::{
 pub use links::{
     LinkAudit, LinkOp, LinkReason, LinkState, LinkStatus, PeerCluster, PeerView, Standing, View,
 };
+#[doc(hidden)]
+pub use load::ClosedGates;
 pub use load::{GroupLoad, LongScript, NodeDisk, NodeLoad};
 pub use mixed_slots::{MixedCount, MixedSlots};
 pub use operations::{

@@ -42,11 +42,11 @@ macro_rules! features {
 }
 
 features! {
-    CommandsOf020:      TWO,   Cluster, "most commands of 0.2.0";
+    CommandsOf020:      TWO,   Cluster, "most commands of 0.2.0, `FLUSHDB`, `FLUSHALL`, `MOVE`";
     NamespaceOptions:   TWO,   Cluster, "namespace options";
     Users:              TWO,   Cluster, "users";
     Archives:           TWO,   Cluster, "archives and restores";
-    Operations:         TWO,   Cluster, "operations";
+    Operations:         TWO,   Cluster, "moving replicas and changing members";
     Recovery:           TWO,   Cluster, "recovering lost or emptied nodes";
     ShippedCommands:    TWO,   Linked,  "streams and field expiry";
     Homes:              TWO,   Linked,  "homes";
@@ -85,21 +85,23 @@ features! {
     UnconfirmedMarks:   FIVE,  Cluster, "marks of unacknowledged cut-off writes";
     DeferredWatermarks: FIVE,  Cluster, "deferred watermarks";
     CompactSketches:    FIVE,  Cluster, "compact HyperLogLogs";
-    FastTrims:          FIVE,  Cluster, "fast trims and ranks";
+    FastTrims:          FIVE,  Cluster, "fast unsynced trims, and ranks";
     Uploads:            FIVE,  Cluster, "`RESTORE` in parts";
     Claims:             FIVE,  Cluster, "old values and resends of large commands";
-    LinkedSplits:       FIVE,  Linked,  "splits";
+    LinkedSplits:       FIVE,  Linked,  "splits of synced namespaces";
     Forwarding:         FIVE,  Linked,  "write forwarding";
     AloneAfter:         FIVE,  Linked,  "`--alone-after`";
     LosslessTakeovers:  FIVE,  Linked,  "proof of a lossless takeover";
     IncompleteCopies:   FIVE,  Linked,  "marks of incomplete copies";
     ChangedKeys:        FIVE,  Linked,  "comparing only changed keys";
     RemoteOldValues:    FIVE,  Linked,  "old values in other regions";
+    EarlierExpiries:    FIVE,  Linked,  "collecting a collection that keeps expiring";
     MergeRulesOf050:    FIVE,  Linked,  "the merge rules of 0.5.0";
 
     WaitingClaims:      SIX,   Cluster, "transactions and scripts that wait for a large command";
+    GateReports:        SIX,   Cluster, "every node knowing why writes are refused";
+    LostHistories:      SIX,   Cluster, "rejoins after a rebuild";
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
-    LostHistories:      SIX,   Linked,  "rejoins after a rebuild";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";
 }

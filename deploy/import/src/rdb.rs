@@ -7,7 +7,7 @@
 pub(crate) mod digest;
 pub(crate) mod gzip;
 pub(crate) mod samples;
-pub(crate) mod skip;
+mod skip;
 pub(crate) mod value;
 
 use crate::rdb::samples::Samples;

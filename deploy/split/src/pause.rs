@@ -7,7 +7,7 @@ use super::staging::{Stage, await_pd};
 use flotilla_backup::Error;
 use flotilla_backup::cluster::{Cluster, PauseAnswer};
 use flotilla_backup::log::GROUP_TIMEOUT;
-use flotilla_group::messages::backup::Call;
+use flotilla_group::messages::backup::{Answer, Call};
 use flotilla_group::messages::split::SplitStep;
 use flotilla_topology::api::SplitRequest;
 use flotilla_topology::ids::{Epoch, GroupId};
@@ -39,8 +39,8 @@ pub(super) enum PauseEnd {
 async fn await_notice(cluster: &Cluster, attempt: Epoch) {
     let map = cluster.map();
     let asked = map.nodes.iter().filter(|node| node.alive).map(async |node| {
-        // A node of 0.5.0 cannot tell, so it gets all the time.
-        if let Err(Error::Refused(_)) = cluster.call(&node.name, &Call::AwaitMap(attempt)).await {
+        // A node that does not confirm it, such as one of 0.5.0, gets all the time.
+        if !matches!(cluster.call(&node.name, &Call::AwaitMap(attempt)).await, Ok(Answer::Done)) {
             future::pending::<()>().await;
         }
     });

@@ -3,12 +3,12 @@
 //! `list` uses the read-only HTTP ports. The other subcommands change state: they call a PD's RPC
 //! port with a client certificate. Exit code 1 when PD refuses, 3 when no PD responds.
 
-pub mod apply;
-pub mod everywhere;
+mod apply;
+mod everywhere;
 pub mod loading;
 pub mod logs;
 pub mod size;
-pub mod split;
+mod split;
 
 use crate::admin::find::{self, ClusterArgs};
 use crate::admin::namespace::apply::PARTITIONS_DEFAULT;

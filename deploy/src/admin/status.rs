@@ -1,12 +1,12 @@
 //! `flotilla status`: prints a summary, and the status of each cluster. Exit code 1 when PD reports
 //! a problem, or 5 when `--wait` has timed out.
 
-pub mod disks;
-pub mod groups;
+mod disks;
+mod groups;
 pub mod homes;
-pub mod option_differences;
+mod option_differences;
 pub mod safe_time;
-pub mod transfers;
+mod transfers;
 
 use crate::admin::find::{self, Answers, ClusterArgs, ClusterReport, Known};
 use crate::admin::regions::link_summary;

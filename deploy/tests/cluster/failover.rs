@@ -12,7 +12,7 @@ mod definition_takeovers;
 mod discovery;
 mod equals_model;
 mod failover_on_etcd;
-mod gates;
+pub mod gates;
 mod home_takeover;
 mod homes;
 mod rebuilt_origin;

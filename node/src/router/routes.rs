@@ -85,6 +85,7 @@ pub struct RoutingTable {
     pub(super) swaps: Notify,
     /// Wakes the group keeper: a group ships nothing until its leader has added its learner.
     pub(crate) new_learners: Notify,
+    pub(crate) leader_gates: super::gates::LeaderGates,
     /// The automatic homes in this cluster whose lease this node has lost.
     pub(crate) unleased: Mutex<Vec<NamespaceId>>,
     /// For each namespace with a home whose policy this node knows.
@@ -136,6 +137,7 @@ impl RoutingTable {
             mixed_slots: MixedCounts::default(),
             swaps: Notify::new(),
             new_learners: Notify::new(),
+            leader_gates: Default::default(),
             unleased: Mutex::default(),
             replica_reads: Mutex::default(),
             penalty: AtomicU64::new(u64::MAX),

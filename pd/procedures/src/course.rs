@@ -100,7 +100,7 @@ impl<A: PartialEq> Course<A> {
             return None;
         }
         *printed = Some(now);
-        let end = delay.map_or(self.deadline, |delay| *since + delay);
+        let end = delay.map_or(self.deadline, |delay| self.deadline.max(now).min(*since + delay));
         let [waited, limit] = [now, end].map(|it| it.duration_since(*since).as_secs());
         Some(format!("waiting ({waited} s of at most {limit} s): {}", why.trim_end_matches('.')))
     }
@@ -146,6 +146,7 @@ mod tests {
         let later = start + PRINT_INTERVAL;
         assert!(line(None, later).unwrap().contains("(5 s of at most 60 s)"));
         assert!(line(Some(GIVE_UP_AFTER), later).unwrap().contains("(0 s of at most 10 s)"));
+        assert!(line(Some(2 * MINUTE), later).unwrap().contains("(0 s of at most 55 s)"));
     }
 
     #[tokio::test]

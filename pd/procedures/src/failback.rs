@@ -190,14 +190,13 @@ async fn switch_back(
             Ok(moves) => break moves,
             Err(why) => why,
         };
-        match course.wait_for(&why, report).await {
-            Waited::Again => {}
-            Waited::Late => return Err(timed_out(&why)),
-            Waited::DryRun => {
-                report.changed = true;
-                report.say("a switchover then returns the namespaces that had failed over");
-                return Ok(());
-            }
+        if report.dry_run {
+            // The obstacle may be one that the rejoin would have removed.
+            report.changed = true;
+            report.say("a switchover then returns the namespaces that had failed over");
+            return Ok(());
+        } else if course.wait_for(&why, report).await == Waited::Late {
+            return Err(timed_out(&why));
         }
     };
     switchover::execute(clusters, cluster, moves, deadline, report).await

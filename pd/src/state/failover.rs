@@ -287,7 +287,7 @@ impl State {
         let guard = self.durable.votes.get(namespace).map(|record| &record.policy.guard);
         let voters = guard.into_iter().filter(|it| it.automatic).flat_map(|it| &it.voters);
         let too_old = voters
-            .filter(|id| self.level_of_voter(**id) < Some(Feature::LosslessTakeovers.level()));
+            .filter(|id| self.level_of_voter(**id).is_none_or(|it| !it.has(Feature::LinkedSplits)));
         let line = |name: &String| {
             format!(
                 "witness `{name}` is not known to be at format level 5: upgrade it, or start it if \

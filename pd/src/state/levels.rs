@@ -182,11 +182,11 @@ impl State {
         }
         for (id, name) in &self.settings.voters.witnesses {
             if let Some(theirs) = self.voter.level_of(*id).filter(|theirs| *theirs < level) {
-                let limits = match !theirs.has(Feature::LosslessTakeovers) {
-                    true => {
+                let limits = match theirs.has(Feature::LinkedSplits) {
+                    true => "",
+                    false => {
                         "; until then automatic homes refuse splits and the options of later levels"
                     }
-                    false => "",
                 };
                 lines.push(format!(
                     "witness `{name}` is at format level {theirs}: upgrade it{limits}"

@@ -160,6 +160,7 @@ impl Leaders {
     /// Tries for a short time to commit a notice. The caller repeats it while its cause lasts.
     /// Returns whether the group has committed it.
     pub async fn notify(&self, group: GroupId, incarnation: Incarnation, notice: Notice) -> bool {
+        // Notices came with this feature. The leader checks the level of later ones.
         if self.map().is_some_and(|map| map.level.has(Feature::LostState)) {
             let payload = NoticeRequest { group, incarnation, notice }.encode();
             let asked =

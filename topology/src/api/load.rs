@@ -58,10 +58,14 @@ pub struct NodeLoad {
     /// Its forwarded writes; `None` unless it has forwarded any lately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forwarding: Option<Box<super::ForwardingReport>>,
-    /// By the name of a gate, the namespaces in which it refuses or holds writes at this node.
+    /// The gates that refuse or hold writes at this node, unless PD knows them from the map.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub closed_gates: BTreeMap<String, Vec<NamespaceId>>,
+    pub closed_gates: ClosedGates,
 }
+
+/// By the name of a gate, the namespaces in which it is closed.
+#[doc(hidden)]
+pub type ClosedGates = BTreeMap<String, Vec<NamespaceId>>;
 
 /// A script that has run for a second or more. Its group takes no other write meanwhile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -119,8 +119,7 @@ pub struct Facts {
     /// and delay no switchover or recovery.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub forwarding_problems: Vec<usize>,
-    /// By namespace and by gate (`split`, `restore` or `disk`), the live nodes at which that gate
-    /// refuses or holds writes.
+    /// By namespace and by gate, the live nodes that report it as refusing or holding writes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub closed_gates: BTreeMap<String, BTreeMap<String, Vec<String>>>,
 }

@@ -11,7 +11,7 @@
 //! * `Intact`: crises, `failback` and `link rejoin`.
 //! * `InService`: `failover`.
 //! * `Failover`, `Switchover`: those commands, and the crisis that advises one.
-//! * `Write`: crises, `cut-off apply`, `SENTINEL` and `/available?writable=1`.
+//! * `Write`: crises, `cut-off apply`, `SENTINEL` and `/available?writable=1`. See also `gate`.
 //! * `Read`: `SENTINEL REPLICAS`, `INFO` and so `import`, and `/available`.
 //! * `Backup`: `backup` and `export`.
 //! * `Survive`: the dashboard's estimate of what a failure would lose, and the rewind of another
@@ -75,6 +75,8 @@ pub enum Defect {
     RestoreLocked,
     /// A split holds its commands.
     SplitPaused,
+    /// A split must copy some of its groups again, and their slots serve no command until then.
+    Unfilled,
     /// A disk is below its reserve, so writes that add data are refused.
     NoSpace,
     /// It has exceeded its size limit, with the same effect.
@@ -141,8 +143,9 @@ impl Defect {
             Defect::NoLease     => [Yes,  Yes,  Yes,  Yes,  No,   Warn, Warn, Yes],
             Defect::Unconfirmed => [Yes,  Yes,  Yes,  Yes,  No,   Yes,  Yes,  Yes],
             Defect::RestoreLocked => [Yes, Yes, Yes,  Yes,  No,   No,   Yes,  Yes],
-            // Deletes still work, or the pause is brief, so none of these is a reason to fail over.
+            // Some writes still work, or the pause is brief. None is a reason to fail over.
             Defect::SplitPaused => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
+            Defect::Unfilled    => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
             Defect::NoSpace     => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
             Defect::OverLimit   => [Yes,  Yes,  Yes,  Yes,  Warn, Yes,  Yes,  Yes],
         };
@@ -184,6 +187,7 @@ impl fmt::Display for Defect {
             Defect::Unconfirmed => "is strict, and no other region confirms its writes",
             Defect::RestoreLocked => "answers LOADING until its restore has finished",
             Defect::SplitPaused => "is holding commands for a split",
+            Defect::Unfilled => "has partitions that a split must copy again",
             Defect::NoSpace => "is short of disk space",
             Defect::OverLimit => "is over the size limit",
         })

@@ -36,6 +36,8 @@ macro_rules! gates {
 gates! {
     /// A split has frozen the old groups, or has not opened the new ones.
     Split = "split",
+    /// A new group of a split has lost rows, and waits until the command has copied it again.
+    Refill = "refill",
     /// A restore into an empty namespace has not finished.
     Restore = "restore",
     /// Peers are filling a new copy.
@@ -50,12 +52,6 @@ gates! {
     Disk = "disk",
     /// The namespace has exceeded its size limit.
     SizeLimit = "size-limit",
-}
-
-impl Gate {
-    /// The gates that nodes name in their heartbeats. PD knows the others from the map, or from the
-    /// reports on homes and leases.
-    pub const REPORTED: [Gate; 3] = [Gate::Split, Gate::Restore, Gate::Disk];
 }
 
 impl Regions<'_> {
@@ -74,6 +70,7 @@ impl Regions<'_> {
                     let pauses = matches!(own.map.split_order(info.id).role, SplitRole::Pausing(_));
                     it.note(Defect::SplitPaused, pauses || is_reported);
                 }
+                Gate::Refill => it.note(Defect::Unfilled, is_reported),
                 Gate::Restore => it.note(Defect::RestoreLocked, is_reported),
                 Gate::Loading => it.note(Defect::Loading, info.options.from_peers),
                 // Only a namespace with a home has them, and `note_own_view` notes them.

@@ -4,6 +4,7 @@
 use super::{Condition, Crisis, CrisisKind, Defect, Gate, NextStep, Question, Regions, Takeover};
 use crate::api::ClusterStatus;
 use crate::database::join_names;
+use crate::features::Feature;
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -132,9 +133,11 @@ impl Regions<'_> {
             writes.push(Severity::Bad, crisis.state());
             working.retain(|name| !crisis.namespaces.iter().any(|it| it == name));
         }
+        let unreachable = self.clusters().into_iter().filter(|id| self.is_unreachable(*id));
+        let unreachable = Vec::from_iter(unreachable.map(|id| self.name(id)));
         writes.push_each(&working, |name| match self.home(name) {
             Some(known) => self.writes_to_home(known.home.cluster, name, takeovers),
-            None => self.writes_without_home(name),
+            None => self.writes_without_home(name, &unreachable),
         });
     }
 
@@ -173,7 +176,7 @@ impl Regions<'_> {
         Sentence::new(Severity::Ok, format!("`{name}` took over"), tail)
     }
 
-    fn writes_without_home(&self, namespace: &str) -> Vec<Sentence> {
+    fn writes_without_home(&self, namespace: &str, unreachable: &[String]) -> Vec<Sentence> {
         let (mut working, mut failing, mut sentences) = (Vec::new(), Vec::new(), Vec::new());
         for at in self.statuses.values() {
             let (closed, accepts) = self.closed_gates(at, namespace);
@@ -191,9 +194,8 @@ impl Regions<'_> {
         sentences.extend(say(Severity::Bad, "Some writes to", "fail in", &failing));
         sentences.extend(say(Severity::Ok, "Writes to", "go to", &working));
         if self.statuses.values().any(|at| at.synced(namespace).is_some()) {
-            for id in self.clusters().into_iter().filter(|id| self.is_unreachable(*id)) {
-                let head =
-                    format!("`{}` is unreachable, and may be taking writes to", self.name(id));
+            for name in unreachable {
+                let head = format!("`{name}` is unreachable, and may be taking writes to");
                 sentences.push(Sentence::new(Severity::Warn, head, ""));
             }
         }
@@ -219,6 +221,7 @@ impl Regions<'_> {
                 Defect::NoSpace | Defect::OverLimit => {
                     (Severity::Bad, "that add data are refused".to_owned())
                 }
+                Defect::Unfilled => (Severity::Bad, "fail for some keys".to_owned()),
                 Defect::SplitPaused => (Severity::Warn, "wait".to_owned()),
                 // A new copy has had no clients yet.
                 Defect::Loading => (Severity::Warn, "are refused".to_owned()),
@@ -226,7 +229,8 @@ impl Regions<'_> {
             };
             let tail = format!(" {effect} in `{}`, which {defect}", at.map.name);
             sentences.push(Sentence::new(level, "Writes to", tail));
-            accepts &= is_partial;
+            // A node of release 0.5.0 reports no gate, and may refuse too.
+            accepts &= is_partial && at.map.allows(Feature::GateReports);
         }
         (sentences, accepts)
     }

@@ -127,6 +127,7 @@ fn every_state_of_a_copy_answers_every_question() {
         Unconfirmed: "+ + + + - + + +", east.facts.unconfirmed.push("jobs".into());
         RestoreLocked: "+ + + + - - + +", close_gate(&mut east, Gate::Restore, &["n1"]);
         SplitPaused: "+ + + + ? + + +", close_gate(&mut east, Gate::Split, &["n1"]);
+        Unfilled:    "+ + + + ? + + +", close_gate(&mut east, Gate::Refill, &["n1"]);
         NoSpace:     "+ + + + ? + + +", close_gate(&mut east, Gate::Disk, &["n1"]);
         OverLimit:   "+ + + + ? + + +", exceed_limit(&mut east);
         Unreachable: "- - - - - - - -", {

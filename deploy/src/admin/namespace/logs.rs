@@ -53,7 +53,7 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
     let (tls, dry_run) = (pds.tls()?, args.operator.dry_run);
     let outcomes = serve::block_on(async {
         let map = pds.status().await?.cluster.map;
-        if !map.allows(Feature::Operations) {
+        if !map.allows(Feature::CommandsOf020) {
             anyhow::bail!("this needs format level 2: finish the upgrade of the cluster first");
         }
         let groups = select(args, &map)?;

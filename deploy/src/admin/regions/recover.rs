@@ -86,7 +86,7 @@ async fn recover(
                 return Ok(());
             }
             Advice::Stop(obstacle) if is_due || (is_late && obstacle != Obstacle::NoTakeover) => {
-                if matches!(obstacle, Obstacle::Split | Obstacle::Repair) {
+                if obstacle == Obstacle::Split {
                     // The regions have recovered, and a later run would not know the saved files.
                     conclude(&statuses, report);
                 }

@@ -8,7 +8,7 @@ use flotilla_topology::regions::Gate;
 struct Story {
     /// The cluster of the client and of the load balancer.
     at: &'static str,
-    /// How the reply to `SET` begins.
+    /// How the reply to a write begins.
     reply: &'static str,
     /// The level and some words of `writes:`.
     writes: (&'static str, &'static str),
@@ -23,6 +23,12 @@ fn story(gate: Gate) -> Story {
             "TRYAGAIN",
             ("warn", "wait in `east`, which is holding commands for a split"),
             ("is holding commands for a split", 200),
+        ),
+        Gate::Refill => (
+            "east",
+            "TRYAGAIN",
+            ("bad", "fail for some keys in `east`, which has partitions that a split must copy"),
+            ("has partitions that a split must copy again", 200),
         ),
         Gate::Restore => (
             "east",
@@ -44,7 +50,7 @@ fn story(gate: Gate) -> Story {
             "east",
             "NOREPLICAS",
             ("bad", "no other region confirms its writes"),
-            ("no other region confirms its writes", 503),
+            ("no other region confirms its writes", 200),
         ),
         Gate::Disk => (
             "east",
@@ -64,6 +70,11 @@ fn story(gate: Gate) -> Story {
 }
 
 fn assert_told(demo: &Demo, gate: Gate) {
+    assert_told_of(demo, gate, "SET k v");
+}
+
+/// Checks that everybody is told of a closed gate, and that it refuses this write.
+pub fn assert_told_of(demo: &Demo, gate: Gate, write: &str) {
     let Story { at, reply, writes: (level, said), available: (reason, status) } = story(gate);
     eventually(&format!("the status tells of {gate:?}"), || {
         let writes = &demo.status_json()["summary"]["writes"];
@@ -73,7 +84,7 @@ fn assert_told(demo: &Demo, gate: Gate) {
     });
     demo.route_answers(at, "/available?writable=all", 503, reason);
     demo.route_answers(at, "/available?writable=1", status, reason);
-    let error = demo.redis(at, 0).try_call(&words("SET k v")).expect_err("the gate is closed");
+    let error = demo.redis(at, 0).try_call(&words(write)).expect_err("the gate is closed");
     assert!(error.starts_with(reply), "{gate:?}: {error}");
 }
 
@@ -129,6 +140,8 @@ fn try_in_one_region(demo: &Demo, gate: Gate) {
             assert_told(demo, gate);
             demo.does(&words("namespace alter default --max-size 1GiB"));
         }
+        // `growth::refill` closes it.
+        Gate::Refill => return,
         Gate::Loading | Gate::Home | Gate::Lease | Gate::Confirmation => return,
     }
     assert_open(demo);
@@ -170,7 +183,7 @@ fn try_in_two_regions(demo: &Demo, gate: Gate) {
             assert_told(demo, gate);
             demo.ctl(&["restart", "west-syncer"]);
         }
-        Gate::Split | Gate::Restore | Gate::Disk | Gate::SizeLimit => return,
+        Gate::Split | Gate::Refill | Gate::Restore | Gate::Disk | Gate::SizeLimit => return,
     }
     assert_open(demo);
 }

@@ -1,11 +1,13 @@
 //! A child that loses rows between its seal and its opening is copied again from its parent.
 
 use super::command::{Diagnosis, Splitting, expect_partitions, has_split, map, partitions_in};
+use crate::failover::gates::assert_told_of;
 use crate::harness::{
     Connection, Demo, Process, busy, ensure, eventually, json, output_text, pipeline, send, signal,
     succeeds, words,
 };
 use crate::members::damage::{flip, newest_log};
+use flotilla_topology::regions::Gate;
 
 const KEYS: u64 = 200;
 /// The start of every value. Compression leaves its first occurrence in a log as it is.
@@ -74,6 +76,8 @@ fn refill_with(line: &str) {
 
     let status = demo.status_says("does not serve the slots of");
     assert!(status.contains("namespace split default --partitions 4"), "{status}");
+    let absent = Vec::from_iter((0..KEYS).map(|n| format!("absent:{n}"))).join(" ");
+    assert_told_of(&demo, Gate::Refill, &format!("DEL {absent}"));
     // An open child would answer at once, without the lost keys.
     let mut early = Connection::new(&address);
     early.send_line(&format!("EXISTS {}", Vec::from_iter((0..KEYS).map(key)).join(" ")));

@@ -100,7 +100,7 @@ pub struct EarlierExpirySearch {
 impl EarlierExpirySearch {
     /// Examines up to `budget` keys. The transaction needs its group's policy.
     pub fn step(&mut self, txn: &mut Txn<'_>, budget: usize) -> io::Result<()> {
-        if !txn.merges_with(Feature::MergeRulesOf050) {
+        if !txn.merges_with(Feature::EarlierExpiries) {
             return Ok(());
         }
         let all = keys::of_kind(keys::HEAD);

@@ -39,7 +39,7 @@ pub(super) struct BeforeJoin {
 impl Txn<'_> {
     /// Adds the note if an earlier expiry can hide rows. A note that exists keeps its progress.
     pub(crate) fn note_earlier_expiry(&mut self, key: &Key) {
-        if !self.merges_with(Feature::MergeRulesOf050) {
+        if !self.merges_with(Feature::EarlierExpiries) {
             return;
         }
         let Some(expiry) = with_earlier_expiry(&key.head) else { return };

@@ -97,6 +97,7 @@ impl Closure {
         use Closure::*;
         match gate {
             Gate::Split => &[Staged, Frozen],
+            Gate::Refill => &[Staged],
             Gate::Restore => &[RestoreLock],
             Gate::Home => &[Elsewhere, Opening],
             Gate::Lease => &[AwaitedLease, LostLease],

@@ -1,5 +1,5 @@
-//! The requests of `flotilla backup` and `flotilla restore` to a node, and their answers: RPC kind
-//! 120, and on a standalone node the payload of `FLOTILLA BACKUP` and `FLOTILLA RESTORE`.
+//! The requests of backups, restores and splits to a node, and their answers: RPC kind 120, and
+//! on a standalone node the payload of `FLOTILLA BACKUP` and `FLOTILLA RESTORE`.
 //!
 //! Every request may be repeated, so a caller retries whatever has an unknown outcome.
 

@@ -17,12 +17,12 @@ use flotilla_topology::ids::{Epoch, GroupId};
 use flotilla_topology::stamp::Hlc;
 
 /// A step that the leader of a parent or a child evaluates. Each may be repeated. Its answer is
-/// [`Answer::Split`](super::Answer::Split), or `Gone` if its run or attempt is over.
+/// [`Answer::Split`](super::backup::Answer::Split), or `Gone` if its run or attempt is over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SplitStep {
     /// Reads the state.
     Inspect,
-    /// Creates a parent's `LogHold::SPLIT`, unless it exists. The leader
+    /// Creates a parent's [hold](super::backup::LogHold::SPLIT), unless it exists. The leader
     /// removes it for a map after `since` that shows no split, or the swap.
     Follow { since: Epoch },
     /// Stops a parent. Its log then changes no row that a child gets. A retired parent answers

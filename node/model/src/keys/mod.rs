@@ -60,7 +60,7 @@
 //! group has confirmed since it was open, and its policy of automatic failover. Row 0x6D also lists
 //! the clusters that are cut off.
 //!
-//! A new kind needs a rule for splits, in `messages/backup/split/rows.rs` of the group crate.
+//! A new kind needs a rule for splits, in `messages/split/rows.rs` of the group crate.
 
 pub mod fields;
 pub mod order;

@@ -65,7 +65,7 @@ enum Writable {
     Optional,
     #[serde(rename = "1", alias = "true")]
     Required,
-    /// Also those that add data, and without the pause of a split.
+    /// It must take every write now, also those that add data.
     #[serde(rename = "all")]
     All,
 }
@@ -161,7 +161,7 @@ impl Availability {
     async fn answer(&self, check: Option<Check>) -> Response {
         let used = check.as_ref().and_then(|check| check.namespace.as_deref());
         let writable = check.as_ref().map(|check| check.writable).unwrap_or_default();
-        let (mut faults, warnings) = self.gates(used.unwrap_or(DEFAULT_NAMESPACE), writable).await;
+        let (mut faults, warnings) = self.gates(used.unwrap_or(DEFAULT_NAMESPACE), writable);
         if let Some((check, map)) = check.zip(self.keeper.routes.map()) {
             let named = |info: &&NamespaceInfo| {
                 check.namespace.as_ref().is_none_or(|name| *name == info.spec.name)
@@ -187,7 +187,7 @@ impl Availability {
 
     /// The closed gates of one namespace: those that fail the check, and those that only limit its
     /// writes. They do not concern the clients of other namespaces.
-    async fn gates(&self, name: &str, writable: Writable) -> (Vec<String>, Vec<String>) {
+    fn gates(&self, name: &str, writable: Writable) -> (Vec<String>, Vec<String>) {
         let (mut faults, mut warnings) = (Vec::new(), Vec::new());
         let Some(map) = self.keeper.routes.map() else { return (faults, warnings) };
         let Some(info) = map.namespace_named(name) else {
@@ -195,8 +195,10 @@ impl Availability {
             faults.extend(is_needed.then(|| format!("there is no namespace `{name}`")));
             return (faults, warnings);
         };
-        for defect in self.keeper.routes.closed_gates(&map, info).await {
-            let is_limited = defect.answer(Question::Write) == Answer::Warn;
+        for defect in self.keeper.routes.closed_gates(&map, info) {
+            // No other region takes the writes of a strict home, so its readers may as well stay.
+            let is_limited =
+                defect.answer(Question::Write) == Answer::Warn || defect == Defect::Unconfirmed;
             let fails = match writable {
                 Writable::Optional => matches!(defect, Defect::Loading | Defect::RestoreLocked),
                 Writable::Required => !is_limited,
@@ -215,7 +217,7 @@ impl Availability {
         let home = || map.peer(self.keeper.routes.condition(map, info)?.0);
         match defect {
             Defect::Loading => "answers LOADING until peers have filled it".to_owned(),
-            Defect::RestoreLocked | Defect::SplitPaused => defect.to_string(),
+            Defect::RestoreLocked | Defect::SplitPaused | Defect::Unfilled => defect.to_string(),
             Defect::NoSpace | Defect::OverLimit => {
                 format!("refuses writes that add data: this cluster {defect}")
             }

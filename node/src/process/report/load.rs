@@ -113,7 +113,7 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>, disk: Disk, rtt: Duration) {
         let sampling = tokio::task::spawn_blocking(move || {
             let mut load = meters.sample(&keeper, Instant::now());
             load.splits = super::splits::report(&keeper.routes, rtt);
-            load.closed_gates = keeper.routes.report_gates();
+            load.closed_gates = keeper.routes.sample_gates();
             keeper.monitor.0.lock().load = Some(load);
             meters
         });

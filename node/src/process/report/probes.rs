@@ -2,8 +2,8 @@
 //!
 //! Raft's own traffic would not do: followers send each other nothing, but PD needs to know whether
 //! they could, to choose a leader that all nodes reach. A probe asks for the node's penalty (see
-//! `serving`) and its disk. It uses the control connection, so it does not queue behind forwarded
-//! commands.
+//! `serving`), its disk and its closed gates. It uses the control connection, so it does not queue
+//! behind forwarded commands.
 
 use super::serving::{disk_of, probe};
 use crate::process::groups::GroupKeeper;
@@ -32,7 +32,10 @@ pub(super) async fn run(keeper: Arc<GroupKeeper>, rtt: Duration) {
 /// Probes a node and records its disk at once, since other probes may take long. Returns whether
 /// the node answered.
 async fn probe_disk(routes: &RoutingTable, node: &str, timeout: Duration) -> bool {
-    let disk = probe(routes, node, timeout).await.map(disk_of);
+    let mut answer = probe(routes, node, timeout).await;
+    let gates = answer.as_mut().map(|it| std::mem::take(&mut it.gates));
+    routes.leader_gates.set(node, gates.unwrap_or_default());
+    let disk = answer.map(disk_of);
     let answered = disk.is_some();
     // Nearly every answer repeats the last one.
     if !answered || routes.disks().others.get(node) != disk.as_ref() {
@@ -57,6 +60,7 @@ async fn probe_all(keeper: &GroupKeeper, timeout: Duration) {
             map.nodes.iter().map(|node| &node.name).filter(|name| **name != routes.node).collect();
         let answered = join_all(others.iter().map(|name| probe_disk(routes, name, timeout))).await;
         routes.update_disks(|disks| disks.others.retain(|name, _| others.contains(&name)));
+        routes.leader_gates.retain(&map);
         let failed = others.into_iter().zip(answered).filter(|(_, answered)| !answered);
         let count = |name: &String| failures.get(name).map_or(1, |count| count.saturating_add(1));
         failures = failed.map(|(name, _)| (name.clone(), count(name))).collect();

@@ -213,7 +213,7 @@ impl RoutingTable {
             if let Some(group) = self.group(info.id) {
                 counts.start_local(group);
             } else if let Some(node) =
-                host_of(map, info).filter(|_| map.allows(Feature::Operations))
+                host_of(map, info).filter(|_| map.allows(Feature::CommandsOf020))
             {
                 remote.entry(node).or_default().push(info.id);
             }

@@ -56,7 +56,7 @@ impl RoutingTable {
 
     /// Makes a call that is answered with a list of numbers.
     async fn ask_numbers(&self, node: &str, kind: u16, payload: Bytes) -> Option<Vec<u64>> {
-        self.map().filter(|map| map.allows(Feature::Operations))?;
+        self.map().filter(|map| map.allows(Feature::CommandsOf020))?;
         let client = self.client(Role::Node, node)?;
         decode_applied(&client.call(Class::Forward, kind, payload, CALL_DEADLINE).await.ok()?).ok()
     }
@@ -73,7 +73,7 @@ impl RoutingTable {
             let port = answer.and_then(|answer| u16::try_from(*answer.first()?).ok());
             ports.set(&node.name, port);
         });
-        if map.allows(Feature::Operations) {
+        if map.allows(Feature::CommandsOf020) {
             join_all(asked).await;
         }
     }

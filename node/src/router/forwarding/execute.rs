@@ -4,7 +4,7 @@
 use super::not_applied;
 use super::order::{Effect, Sequel, sequels};
 use crate::router::Router;
-use crate::router::exec::{key_locked, not_reached, unknown};
+use crate::router::exec::{key_locked, not_reached};
 use crate::router::scatter::{KEYLESS_SLOT, group_of};
 use crate::router::transact::Replying;
 use crate::server::forwarding::watches_reply;
@@ -76,7 +76,7 @@ impl Router {
                 None => release.await,
             };
             if !is_released {
-                outcomes[index] = outcome_of(unknown());
+                outcomes[index] = outcome_of(self.routes.unknown_in(client.session.namespace));
             }
         }
         outcomes
@@ -110,7 +110,7 @@ impl Router {
         if let Some(release) = release.take_if(|_| is_pop && reply.size() <= RECORDED_BYTES_MAX)
             && !release.await
         {
-            return Some((outcome_of(unknown()), None));
+            return Some((outcome_of(self.routes.unknown_in(client.session.namespace)), None));
         }
         Some(match outcome_of(reply) {
             StepOutcome::Final(reply) if release.is_some() => {

@@ -229,3 +229,16 @@ fn slots_are_found_in_any_order_of_namespaces() {
         assert!(group_of(&map, NamespaceId(7), Slot(SLOT_COUNT - 1)).is_err());
     }
 }
+
+#[tokio::test]
+async fn a_node_confirms_a_pause_only_once_it_has_a_map_of_that_epoch() {
+    use flotilla_topology::ids::Epoch;
+    use futures::FutureExt;
+    let at = |epoch| ClusterMap { epoch: Epoch(epoch), ..splitting(SplitPhase::Pausing) };
+    let router = router_at(at(4));
+    let mut awaited = std::pin::pin!(router.routes.await_epoch(Epoch(6)));
+    for (epoch, confirms) in [(4, false), (5, false), (7, true)] {
+        router.routes.set_map(Arc::new(at(epoch)));
+        assert_eq!(awaited.as_mut().now_or_never().is_some(), confirms, "at epoch {epoch}");
+    }
+}

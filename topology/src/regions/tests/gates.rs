@@ -37,6 +37,9 @@ fn a_full_disk_is_a_warning_while_another_node_adds_data() {
     let [mut east, west] = healthy();
     add_nodes(&mut east, &["n1", "n2"]);
     close_gate(&mut east, Gate::Disk, &["n2"]);
+    east.map.level = crate::policy::FormatLevel::FIVE;
+    assert!(writes([&east, &west]).1.ends_with("go to `west`."), "n1 may report no gates");
+    east.map.level = crate::policy::FormatLevel::SIX;
     let some = "Writes to `jobs` that add data are refused at `n2` in `east`, which is short of \
                 disk space. Writes to `jobs` go to `east` and `west`.";
     assert_eq!(writes([&east, &west]), (Severity::Warn, some.into()));

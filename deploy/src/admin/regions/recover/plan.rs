@@ -36,8 +36,6 @@ pub enum Obstacle {
     NoTakeover,
     /// The only problems left are those of a split, such as one that no command works on.
     Split,
-    /// The only problems left do not pass by themselves, such as a certificate that expires.
-    Repair,
 }
 
 impl Obstacle {
@@ -51,7 +49,6 @@ impl Obstacle {
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
             Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
             Obstacle::Split => (exit::FAILED, "a split needs attention"),
-            Obstacle::Repair => (exit::FAILED, "waiting does not help"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
     }
@@ -81,10 +78,7 @@ impl Advice {
             };
         }
         let found = statuses.iter().filter_map(Advice::of_cluster);
-        // A repair holds up nothing else, so the other clusters get their time first.
-        let worst = found.min_by_key(|(advice, _)| {
-            (*advice == Advice::Stop(Obstacle::Repair), *advice == Advice::Wait)
-        });
+        let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
         let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
         let worst = worst.or_else(|| unready().map(|why| (Advice::Wait, why)));
         // These delay no step, but the status is not healthy with them.
@@ -120,7 +114,8 @@ impl Advice {
         } else if let Some(passing) = problems.iter().find(|it| !it.needs_operator) {
             return Some((Advice::Wait, format!("in `{name}`, {}", passing.text)));
         } else {
-            Obstacle::Repair
+            let why = format!("`{name}` needs an operator, because {}", problems[0].text);
+            return Some((Advice::Wait, why));
         };
         Some((Advice::Stop(obstacle), format!("in `{name}`, {}", status.problems.join("; "))))
     }

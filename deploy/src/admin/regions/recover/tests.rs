@@ -175,7 +175,7 @@ fn an_unattended_split_stops_the_command_once_nothing_else_is_left() {
 }
 
 #[test]
-fn a_problem_that_needs_an_operator_stops_the_command_once_nothing_else_may_pass() {
+fn a_wait_asks_for_an_operator_once_no_problem_may_pass_by_itself() {
     let reporting = |needs: &[bool]| {
         let problems = needs.iter().map(|needs_operator| {
             let mut problem = Problem::default();
@@ -187,9 +187,12 @@ fn a_problem_that_needs_an_operator_stops_the_command_once_nothing_else_may_pass
         east.problems = east.facts.set_problems(problems.collect());
         east
     };
-    assert_eq!(Advice::of(&[reporting(&[true])], &[]).0, Advice::Stop(Obstacle::Repair));
-    assert_eq!(Advice::of(&[reporting(&[true, false])], &[]).0, Advice::Wait);
-    assert_eq!(Advice::of(&[reporting(&[true]), reporting(&[false])], &[]).0, Advice::Wait);
+    let wait = |why: &str| (Advice::Wait, why.to_owned());
+    assert_eq!(
+        Advice::of(&[reporting(&[true])], &[]),
+        wait("`east` needs an operator, because trouble")
+    );
+    assert_eq!(Advice::of(&[reporting(&[true, false])], &[]), wait("in `east`, trouble"));
 }
 
 #[test]
