@@ -30,12 +30,40 @@ impl FormatLevel {
     pub const TWO: FormatLevel = FormatLevel(2);
     /// Adds the rows with which a home namespace is rewound, and dependencies between groups.
     pub const THREE: FormatLevel = FormatLevel(3);
-    /// Adds strict homes, fences that spare namespaces, and homes that stay open in a rejoin.
+    /// Adds these formats:
+    ///
+    /// * Merge rules: float totals, field expiry registers and HyperLogLog layers, all marked by
+    ///   element flag 64; the elements of shared consumer groups, shipped as effect kind 7; their
+    ///   indexes in row `0x33`.
+    /// * Large writes: rows `0x7A` to `0x7C`, effect kind 8, and the lock flag of a metadata row.
+    /// * Automatic failover: the strict policy in row `0x6C`; the notice that keeps a home open in
+    ///   a rejoin; `positions` and a peer's `spared` in PD's store; RPC kinds 27 and 28 for
+    ///   provisional replies.
+    /// * Definitions: the history of each user.
+    /// * Anti-entropy checkpoints: row `0x7D` and RPC kind 44.
+    /// * Requests between nodes: long transactions, `MSETEX`, `XDELEX`, `XACKDEL`, and the requests
+    ///   that kill scripts or set their time limit.
     pub const FOUR: FormatLevel = FormatLevel(4);
-    /// Adds the mark of a copy that has lost rows, and fast ranks in a key that was deleted and
-    /// refilled.
+    /// Adds these formats:
+    ///
+    /// * Row `0x75`, the notes of earlier expiries with row `0x79`, row `0x7E` with its two notices,
+    ///   and the holes in a sync snapshot.
+    /// * Versions 2 and 3 of row `0x6C`, which say when a home closed and that a standby has the
+    ///   earlier homes' writes.
+    /// * Lossless takeovers and forced policies in PD's store, and size limits there and in the map.
+    /// * The base row of a synced HyperLogLog, and element flag 128: an unsynced one with up to 256
+    ///   used registers is stored as their list, and read as the dense string.
+    /// * Row `0x7F` with a group's part in a split, and effect kind 9 with its succession.
+    /// * Further rows of kind `0x69`, with the watermarks of a reconciliation that precedes the fence.
     pub const FIVE: FormatLevel = FormatLevel(5);
-    /// Adds the formats of release 0.6.0.
+    /// Adds these formats:
+    ///
+    /// * Version 4 of row `0x6C`, which says that a group went on without rows that it had lost, or
+    ///   was restored.
+    /// * A second row of kind `0x6F` with the writes that its watermarks skip, and a third of kind
+    ///   `0x7E` about lost tombstones.
+    /// * The request for the keys that a log has written, in RPC kind 45.
+    /// * Version 2 of the answer to a node's probe, with the gates that only a leader knows.
     pub const SIX: FormatLevel = FormatLevel(6);
     /// The level of this release.
     pub const CURRENT: FormatLevel = FormatLevel::SIX;
