@@ -1,9 +1,10 @@
 //! Copies all parents in rounds, and then pauses the namespace for the swap.
 
+mod pause;
+
 use super::Event;
 use super::pace::{Next, Pace, Round};
 use super::parent::{Parent, Setback, Shared, all};
-use super::pause::PauseEnd;
 use super::staging::{Stage, Staging};
 use super::waiting::Waiting;
 use flotilla_backup::Error;
@@ -11,12 +12,13 @@ use flotilla_backup::cluster::{GROUPS_AT_ONCE, groups_of, unexpected};
 use flotilla_base::backoff::Backoff;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::units::format_size;
+use pause::PauseEnd;
 use std::time::{Duration, Instant};
 
 /// Parents whose rows are copied at the same time. Each has about 16 MiB in memory.
 pub(super) const COPIES_AT_ONCE: usize = 4;
 /// Parents whose last entries are copied at the same time.
-pub(super) const TAILS_AT_ONCE: usize = 64;
+const TAILS_AT_ONCE: usize = 64;
 /// Rounds in a row that may fail because a node has.
 const FAILED_ROUNDS_MAX: u32 = 4;
 /// Pauses that may end without a swap.

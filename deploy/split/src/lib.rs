@@ -12,7 +12,6 @@ mod feed;
 mod opening;
 mod pace;
 mod parent;
-mod pause;
 mod refill;
 mod staging;
 mod stop;

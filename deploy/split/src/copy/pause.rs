@@ -1,9 +1,9 @@
 //! One pause of the namespace: freezes the parents, seals the children, waits until the peers have
 //! the parents' last writes (the *drain*), and has PD swap the groups.
 
-use super::copy::{Copier, TAILS_AT_ONCE};
-use super::parent::{Parent, Setback, all, step};
-use super::staging::{Stage, await_pd};
+use super::{Copier, TAILS_AT_ONCE};
+use crate::parent::{Parent, Setback, all, step};
+use crate::staging::{Stage, await_pd};
 use flotilla_backup::Error;
 use flotilla_backup::cluster::{Cluster, PauseAnswer};
 use flotilla_backup::log::GROUP_TIMEOUT;
