@@ -72,16 +72,17 @@ impl<A: PartialEq> Course<A> {
     /// Waits for the next round. Advice with a delay runs its course, even past the deadline.
     pub async fn wait(&mut self, why: &str, report: &mut Report) -> Waited {
         let now = Instant::now();
-        if self.steady.as_ref().is_none_or(|it| it.delay.is_none()) {
-            if report.dry_run && now >= self.dry_run_until.min(self.deadline) {
-                report.say(format!("it would now wait: {why}"));
-                return Waited::DryRun;
-            } else if now >= self.deadline {
+        let end =
+            if report.dry_run { self.dry_run_until.min(self.deadline) } else { self.deadline };
+        if now >= end && self.steady.as_ref().is_none_or(|it| it.delay.is_none()) {
+            if !report.dry_run {
                 return Waited::Late;
             }
+            report.say(format!("it would now wait: {why}"));
+            return Waited::DryRun;
         }
-        if let Some(line) = self.progress(why, now) {
-            report.print(&line);
+        if let Some(seconds) = self.progress(now, end) {
+            report.waiting(why.trim_end_matches('.'), seconds);
         }
         self.pause().await;
         Waited::Again
@@ -93,16 +94,17 @@ impl<A: PartialEq> Course<A> {
         self.polled = Instant::now();
     }
 
-    /// A line about the current wait, when it begins and then after each [`PRINT_INTERVAL`].
-    fn progress(&mut self, why: &str, now: Instant) -> Option<String> {
+    /// How many seconds the current wait has taken and may take, when it begins and then after each
+    /// [`PRINT_INTERVAL`]. Without a delay, it lasts until `end`.
+    fn progress(&mut self, now: Instant, end: Instant) -> Option<[u64; 2]> {
         let Steady { since, delay, printed, .. } = self.steady.as_mut()?;
         if printed.is_some_and(|at| now < at + PRINT_INTERVAL) {
             return None;
         }
         *printed = Some(now);
-        let end = delay.map_or(self.deadline, |delay| self.deadline.max(now).min(*since + delay));
-        let [waited, limit] = [now, end].map(|it| it.duration_since(*since).as_secs());
-        Some(format!("waiting ({waited} s of at most {limit} s): {}", why.trim_end_matches('.')))
+        let end = delay.map_or(end, |delay| self.deadline.max(now).min(*since + delay));
+        let limit = end.duration_since(*since).as_secs_f64().ceil() as u64;
+        Some([now.duration_since(*since).as_secs(), limit])
     }
 }
 
@@ -137,16 +139,27 @@ mod tests {
     fn a_wait_is_shown_at_once_and_then_at_intervals() {
         let start = Instant::now();
         let mut course = Course::until(start + MINUTE);
-        let mut line = |delay: Option<Duration>, now: Instant| {
+        let mut shown = |delay: Option<Duration>, now: Instant| {
             assert!(!course.is_due(delay, delay, now));
-            course.progress("Wait.", now)
+            course.progress(now, start + MINUTE)
         };
-        assert_eq!(line(None, start).unwrap(), "waiting (0 s of at most 60 s): Wait");
-        assert_eq!(line(None, start + PRINT_INTERVAL / 2), None);
-        let later = start + PRINT_INTERVAL;
-        assert!(line(None, later).unwrap().contains("(5 s of at most 60 s)"));
-        assert!(line(Some(GIVE_UP_AFTER), later).unwrap().contains("(0 s of at most 10 s)"));
-        assert!(line(Some(2 * MINUTE), later).unwrap().contains("(0 s of at most 55 s)"));
+        let first = start + Duration::from_millis(1);
+        assert_eq!(shown(None, first), Some([0, 60]));
+        assert_eq!(shown(None, first + PRINT_INTERVAL / 2), None);
+        let later = first + PRINT_INTERVAL;
+        assert_eq!(shown(None, later), Some([5, 60]));
+        assert_eq!(shown(Some(GIVE_UP_AFTER), later), Some([0, 10]));
+        assert_eq!(shown(Some(2 * MINUTE), later), Some([0, 55]));
+    }
+
+    /// PD puts these lines into a notice, which `recover` quotes in a wait of its own.
+    #[tokio::test]
+    async fn only_a_terminal_shows_the_seconds() {
+        let (lines, shown) = std::sync::mpsc::channel();
+        let mut report = Report::new(move |line: &str| lines.send(line.to_owned()).unwrap(), false);
+        let mut course = Course::until(Instant::now() + MINUTE);
+        assert_eq!(course.wait_for("Wait.", &mut report).await, Waited::Again);
+        assert_eq!(shown.try_recv().unwrap(), "waiting: Wait");
     }
 
     #[tokio::test]

@@ -9,6 +9,11 @@ pub trait Output {
     /// Shows one line.
     fn line(&self, line: &str);
 
+    /// Shows what a procedure waits for. A terminal adds the seconds that have passed and may pass.
+    fn waiting(&self, why: &str, _seconds: [u64; 2]) {
+        self.line(&format!("waiting: {why}"));
+    }
+
     /// Starts a phase, which ends when the result is dropped.
     fn progress(&self, _label: &str, _unit: &'static str) -> Box<Progress> {
         Box::new(|_, _, _| ())
@@ -72,6 +77,10 @@ impl Report {
     /// Shows a line that is no step.
     pub fn print(&self, line: &str) {
         self.output.iter().for_each(|output| output.line(line));
+    }
+
+    pub(crate) fn waiting(&self, why: &str, seconds: [u64; 2]) {
+        self.output.iter().for_each(|output| output.waiting(why, seconds));
     }
 
     pub(crate) fn progress(&self, label: &str, unit: &'static str) -> Box<Progress> {

@@ -187,6 +187,10 @@ impl Output for Terminal {
         if self.json { eprintln!("{line}") } else { println!("{line}") }
     }
 
+    fn waiting(&self, why: &str, [waited, limit]: [u64; 2]) {
+        self.line(&format!("waiting ({waited} s of at most {limit} s): {why}"));
+    }
+
     fn progress(&self, label: &str, unit: &'static str) -> Box<flotilla_cut_off::Progress> {
         Progress::start(label, unit).into_callback()
     }
