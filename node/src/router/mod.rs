@@ -90,6 +90,7 @@ use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId};
 use flotilla_topology::policy::DiskLevel;
+use flotilla_topology::policy::DiskRoom;
 use flotilla_topology::routing::Routing;
 use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
@@ -173,12 +174,18 @@ impl Router {
     }
 
     /// A namespace may allow more than the others: if it is unsynced while a peer is at a lower
-    /// format level, or if only the others lack space.
+    /// format level, or if only the others lack space. A standby leaves a write to the leader, which
+    /// answers `-READONLY`: more space would not let it in, and clients must look for the home.
     #[cold]
     fn admit_in_namespace(&self, namespace: NamespaceId, command: &Command) -> Result<(), Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
         let space_error = || self.routes.space_error(&map, namespace);
-        admission::admit_explained(&self.routes.policy(&map, namespace), command, space_error)
+        let mut policy = self.routes.policy(&map, namespace);
+        let is_standby = map.home_of(namespace).is_some_and(|it| it.home.cluster != map.cluster);
+        if is_standby && command.keys().next().is_some() {
+            (policy.disk, policy.over_size_limit) = (DiskRoom::Enough, false);
+        }
+        admission::admit_explained(&policy, command, space_error)
     }
 
     fn admit_key(&self, key: &Bytes) -> Result<(), Reply> {

@@ -89,6 +89,25 @@ async fn a_namespace_grows_only_while_a_majority_of_its_voters_has_room() {
     assert!(admits(1, "SET k v"));
 }
 
+#[tokio::test]
+async fn a_full_standby_leaves_a_write_to_the_leader_that_names_the_home() {
+    use flotilla_topology::api::{Home, NamespaceHome};
+    let router = leaderless();
+    router.set_disk_free(0, 100);
+    let mut map = ClusterMap::clone(&router.routes.map().unwrap());
+    for (home, is_left) in [(1, false), (2, true)] {
+        map.homes = vec![NamespaceHome {
+            namespace: NamespaceId(1),
+            home: Home { epoch: 1, cluster: ClusterId(home) },
+            name: String::new(),
+            failed_over_from: None,
+            discard: None,
+        }];
+        router.routes.set_map(Arc::new(map.clone()));
+        assert_eq!(router.admit(NamespaceId(1), &command("SET k v")).is_ok(), is_left);
+    }
+}
+
 /// The client may disconnect before a leader is elected, and the popped element would be lost.
 #[tokio::test]
 async fn the_first_attempt_of_a_blocking_command_does_not_wait_for_a_leader() {

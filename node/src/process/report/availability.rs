@@ -218,9 +218,10 @@ impl Availability {
         match defect {
             Defect::Loading => "answers LOADING until peers have filled it".to_owned(),
             Defect::RestoreLocked | Defect::SplitPaused | Defect::Unfilled => defect.to_string(),
-            Defect::NoSpace | Defect::OverLimit => {
-                format!("refuses writes that add data: this cluster {defect}")
+            Defect::NoSpace => {
+                format!("refuses writes that add data: this node or a voter {defect}")
             }
+            Defect::OverLimit => format!("refuses writes that add data: this cluster {defect}"),
             Defect::Standby if let Some(peer) = home() => {
                 format!("takes no writes here: its home is `{}`", peer.name)
             }
