@@ -109,7 +109,7 @@ impl Regions<'_> {
             writes.push(Severity::Warn, "No namespace exists.");
             loss.push(Severity::Ok, "There is no data.");
         }
-        self.describe_writes(&mut writes, &namespaces, &crises, &takeovers);
+        self.describe_writes(&mut writes, &namespaces, (&crises, &takeovers), silent);
         for crisis in crises.iter().filter(|it| it.kind == CrisisKind::TwoHomes) {
             let names = join_names(crisis.namespaces.iter().map(String::as_str));
             let sentence = format!("The second home's writes to `{names}` will be cut off.");
@@ -125,20 +125,50 @@ impl Regions<'_> {
         &self,
         writes: &mut Statement,
         namespaces: &[&str],
-        crises: &[Crisis],
-        takeovers: &[Takeover],
+        (crises, takeovers): (&[Crisis], &[Takeover]),
+        silent: &[String],
     ) {
         let mut working = namespaces.to_vec();
         for crisis in crises.iter().filter(|it| it.kind < CrisisKind::OneCopy) {
             writes.push(Severity::Bad, crisis.state());
             working.retain(|name| !crisis.namespaces.iter().any(|it| it == name));
         }
-        let unreachable = self.clusters().into_iter().filter(|id| self.is_unreachable(*id));
-        let unreachable = Vec::from_iter(unreachable.map(|id| self.name(id)));
-        writes.push_each(&working, |name| match self.home(name) {
-            Some(known) => self.writes_to_home(known.home.cluster, name, takeovers),
-            None => self.writes_without_home(name, &unreachable),
+        let unseen = self.unseen_writers(silent);
+        let may_take = |(id, why): &(ClusterId, &str)| {
+            let head = format!("`{}` {why}, and may be taking writes to", self.name(*id));
+            Sentence::new(Severity::Warn, head, "")
+        };
+        writes.push_each(namespaces, |name| {
+            let (home, works) =
+                (self.home(name).map(|it| it.home.cluster), working.contains(&name));
+            let mut sentences = match home {
+                _ if !works => Vec::new(),
+                Some(home) => self.writes_to_home(home, name, takeovers),
+                None => self.writes_without_home(name),
+            };
+            let may_write = |id: ClusterId| match home {
+                None => self.statuses.values().any(|at| at.synced(name).is_some()),
+                // A takeover has spared it, and nothing closes a home that needs no lease.
+                Some(home) => home == id && self.is_expected(id) && !self.needs_lease(name),
+            };
+            sentences.extend(unseen.iter().filter(|(id, _)| may_write(*id)).map(may_take));
+            sentences
         });
+    }
+
+    /// The clusters without a status that no operator has fenced, each with what is known of it.
+    fn unseen_writers(&self, silent: &[String]) -> Vec<(ClusterId, &'static str)> {
+        let unseen = self.clusters().into_iter().filter(|id| !self.statuses.contains_key(id));
+        let known = |id| match self.is_fenced(id) {
+            true => self.is_expected(id).then_some("does not report"),
+            false if self.is_unreachable(id) => Some("is unreachable"),
+            false => silent.contains(&self.name(id)).then_some("does not report"),
+        };
+        unseen.filter_map(|id| Some((id, known(id)?))).collect()
+    }
+
+    fn needs_lease(&self, namespace: &str) -> bool {
+        self.statuses.keys().any(|id| self.policy_at(*id, namespace).is_some_and(|it| it.automatic))
     }
 
     fn writes_to_home(
@@ -176,7 +206,7 @@ impl Regions<'_> {
         Sentence::new(Severity::Ok, format!("`{name}` took over"), tail)
     }
 
-    fn writes_without_home(&self, namespace: &str, unreachable: &[String]) -> Vec<Sentence> {
+    fn writes_without_home(&self, namespace: &str) -> Vec<Sentence> {
         let (mut working, mut failing, mut sentences) = (Vec::new(), Vec::new(), Vec::new());
         for at in self.statuses.values() {
             let (closed, accepts) = self.closed_gates(at, namespace);
@@ -193,12 +223,6 @@ impl Regions<'_> {
         };
         sentences.extend(say(Severity::Bad, "Some writes to", "fail in", &failing));
         sentences.extend(say(Severity::Ok, "Writes to", "go to", &working));
-        if self.statuses.values().any(|at| at.synced(namespace).is_some()) {
-            for name in unreachable {
-                let head = format!("`{name}` is unreachable, and may be taking writes to");
-                sentences.push(Sentence::new(Severity::Warn, head, ""));
-            }
-        }
         sentences
     }
 

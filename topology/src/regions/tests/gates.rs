@@ -53,6 +53,8 @@ fn a_full_disk_is_a_warning_while_another_node_adds_data() {
 fn an_unreachable_region_without_a_home_may_be_taking_writes() {
     let [mut east, _] = healthy();
     assert_eq!(writes([&east]).0, Severity::Ok, "its PD was only not asked");
+    let silent = Regions::of([&east]).summary(&["west".into()]).writes.text;
+    assert!(silent.ends_with("`west` does not report, and may be taking writes to `jobs`."));
     east.links[0].state = LinkState::Disconnected;
     let text = "Writes to `jobs` go to `east`. `west` is unreachable, and may be taking writes to \
                 `jobs`.";

@@ -55,6 +55,21 @@ fn replaced() -> [Status; 2] {
 }
 
 #[test]
+fn a_replaced_region_may_be_taking_writes_to_what_the_takeover_has_spared() {
+    let [_, mut west] = replaced();
+    let warns = |west: &Status| summary(&[west]).writes.text.contains("`east` does not report");
+    assert!(!warns(&west), "it has lost this home");
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    assert!(!warns(&west), "it has no lease");
+    *policy(&mut west) = FailoverPolicy::default();
+    assert!(warns(&west), "a manual home");
+    west.map.homes.clear();
+    assert!(warns(&west), "no home");
+    west.facts.expected_returns.clear();
+    assert!(!warns(&west), "an operator has fenced it");
+}
+
+#[test]
 fn the_summary_says_where_writes_go_and_how_they_are_protected() {
     let [mut east, west] = healthy();
     let it = summary(&[&east, &west]);
