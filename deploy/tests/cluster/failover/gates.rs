@@ -131,7 +131,7 @@ fn try_in_one_region(demo: &Demo, gate: Gate) {
             demo.restart_with_reserve("east-n1", 1 << 50);
             assert_told(demo, gate);
             demo.route_answers_at(("east", 1), "/available?writable=1", 200, "short of disk space");
-            demo.restart_with_reserve("east-n1", 1 << 20);
+            demo.restart_with_reserve("east-n1", 512 << 20);
         }
         Gate::SizeLimit => {
             fill(&mut demo.redis("east", 0), 0..40, 50_000);
@@ -192,7 +192,7 @@ fn try_in_two_regions(demo: &Demo, gate: Gate) {
 fn clients_the_status_and_load_balancers_agree_on_each_gate_of_one_region() {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));
-    demo.lengthen_split_pauses("east-n1");
+    demo.restart_with_rtt("east-n1", 1_000);
     // Without moves, a second node stays without a replica.
     demo.does(&words("operations pause"));
     assert_open(&demo);

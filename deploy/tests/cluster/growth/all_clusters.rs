@@ -247,7 +247,9 @@ fn restore_west_between(prepare: impl Fn(&Demo), replace: impl Fn(&Demo), region
     }
 
     demo.ctl(&["restart", "east"]);
-    demo.status_says("`flotilla recover");
+    // Such a copy has the later assignment, so east takes over, and it returns by itself.
+    let is_replaced = was_home && partitions_in(&demo, "east") == 1;
+    demo.status_says(if is_replaced { "`west` has rejoined" } else { "`flotilla recover" });
     let saved = demo.file("saved.jsonl");
     demo.does(&["recover", "--yes", "--timeout", "120s", "--out", saved.to_str().unwrap()]);
     assert_protected_and_whole(&demo, counter);

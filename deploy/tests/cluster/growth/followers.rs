@@ -124,7 +124,7 @@ impl<'a> Followers<'a> {
 fn a_backup_that_begins_before_the_swap_and_ends_after_it_restores_every_key() {
     let _machine = busy();
     let demo = start();
-    demo.lengthen_split_pauses("east-n1");
+    demo.restart_with_rtt("east-n1", 1_000);
     let (backup, (_, expected)) = (demo.file("backup").display().to_string(), change(&demo, 1));
     let sealed = Splitting::start(&demo, 4, Some("sealed"));
     let line = ["backup", "--out", &backup, "--namespace", "default", "--state", &demo.state];

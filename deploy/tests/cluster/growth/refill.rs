@@ -8,6 +8,7 @@ use crate::harness::{
 };
 use crate::members::damage::{flip, newest_log};
 use flotilla_topology::regions::Gate;
+use flotilla_topology::slot::Slot;
 
 const KEYS: u64 = 200;
 /// The start of every value. Compression leaves its first occurrence in a log as it is.
@@ -63,7 +64,7 @@ fn refill_with(line: &str) {
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));
     let (diagnosis, address) = (Diagnosis(&demo), demo.address("east", 0, "resp"));
     // That leaves time to stop a node within the pause.
-    demo.lengthen_split_pauses("east-n1");
+    demo.restart_with_rtt("east-n1", 400);
     demo.ctl(&["add-node", "east"]);
     demo.wait_healthy();
     let (key, value) = (|n: u64| format!("k:{n}"), |n: u64| format!("{MARKER}{n}"));
@@ -72,11 +73,14 @@ fn refill_with(line: &str) {
         let plan = output_text(&demo.tool(&words("namespace split default --partitions 4")));
         ensure(plan.contains("node `east-n2` gets"), plan)
     });
-    let mut repaired = lose_rows(&demo, &swap_without_a_node(&demo));
+    let node = swap_without_a_node(&demo);
+    let mut repaired = lose_rows(&demo, &node);
 
     let status = demo.status_says("does not serve the slots of");
     assert!(status.contains("namespace split default --partitions 4"), "{status}");
-    let absent = Vec::from_iter((0..KEYS).map(|n| format!("absent:{n}"))).join(" ");
+    let child = map(&demo).groups.into_iter().find(|it| it.replicas[0].node == node).unwrap();
+    let mut absent = (0..).map(|n| format!("absent:{n}"));
+    let absent = absent.find(|key| child.slots.contains(Slot::of(key.as_bytes()))).unwrap();
     assert_told_of(&demo, Gate::Refill, &format!("DEL {absent}"));
     // An open child would answer at once, without the lost keys.
     let mut early = Connection::new(&address);

@@ -129,11 +129,11 @@ impl Demo {
         });
     }
 
-    /// Restarts a node with a long round trip. The pause of a split may last 16 of them.
-    pub fn lengthen_split_pauses(&self, node: &str) {
+    /// Restarts a node with another round-trip time. The pause of a split may last 16 of them.
+    pub fn restart_with_rtt(&self, node: &str, ms: i64) {
         self.restart_with(node, |config| {
             let raft = config.entry("raft").or_insert(toml::Table::new().into());
-            raft.as_table_mut().unwrap().insert("rtt_ms".into(), 1_000.into());
+            raft.as_table_mut().unwrap().insert("rtt_ms".into(), ms.into());
         });
     }
 

@@ -2,13 +2,16 @@
 
 use super::{files, flip, key, missing, newest_log, used, value, write};
 use crate::harness::{
-    Demo, Process, Redis, busy, eventually, flotilla, light, output_text, refuses,
+    Demo, Process, Redis, TAKEOVER, busy, eventually, flotilla, light, output_text, refuses,
 };
 use std::ops::Range;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 const KEYS: usize = 2000;
 const LATER_KEYS: Range<usize> = KEYS..2 * KEYS;
+/// A forwarded write waits 10 s for a home.
+const OUTLASTS_FORWARDING: Duration = Duration::from_secs(30);
 const THREE_REGIONS: &[&str] = &["--datacenters", "east,west,north"];
 const STRICT: &[&str] = &["--auto", "--wait-regions", "1", "--strict"];
 const WAITING: &[&str] = &["--auto", "--wait-regions", "1"];
@@ -202,7 +205,7 @@ fn a_repaired_home_accepts_no_write_or_token_until_its_standby_has_refilled_it()
 fn a_write_that_is_forwarded_to_a_repaired_home_sees_the_refilled_keys() {
     let _machine = light();
     let demo = filled(Some(&[]));
-    let mut west = Redis::new(&demo.address("west", 0, "forwarding"));
+    let mut west = Redis::with_timeout(&demo.address("west", 0, "forwarding"), OUTLASTS_FORWARDING);
     west.becomes(&["SET", "forwarded", "1"], "OK");
     demo.does(&["link", "pause", "east", "--cluster", "west"]);
     let _east = drop_rows(&demo, "east");
@@ -219,9 +222,10 @@ fn a_write_that_is_forwarded_to_a_repaired_home_sees_the_refilled_keys() {
     demo.stop();
 }
 
+/// The repaired standby may be the only one that has confirmed a write.
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn of_two_standbys_the_whole_one_takes_over_and_refills_the_repaired_one() {
+fn of_two_standbys_neither_takes_over_while_one_has_lost_keys() {
     let _machine = busy();
     let demo = filled_with(THREE_REGIONS, Some(WAITING));
     has_all_keys(&demo, "north", 0);
@@ -230,12 +234,15 @@ fn of_two_standbys_the_whole_one_takes_over_and_refills_the_repaired_one() {
     repair(&demo, "west");
     demo.ctl(&["kill", "east"]);
     let _west = start(&demo, "west");
-    demo.redis("north", 0).becomes(&["SET", "later", "1"], "OK");
+    let (mut north, began) = (demo.redis("north", 0), Instant::now());
+    while began.elapsed() < 3 * TAKEOVER {
+        refuses(&mut north, &["SET", "later", "0"], "READONLY");
+        std::thread::sleep(Duration::from_millis(100));
+    }
     has_all_keys(&demo, "north", 0);
-    has_all_keys(&demo, "west", 0);
     demo.ctl(&["restart", "east"]);
     becomes_healthy(&demo);
-    demo.redis("east", 0).becomes(&["GET", "later"], "1");
+    has_all_keys(&demo, "west", 0);
     demo.verify_equal();
     demo.stop();
 }

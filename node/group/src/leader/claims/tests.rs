@@ -1,7 +1,6 @@
 use super::*;
 use crate::leader::Work;
 use crate::leader::blocking::WaitResult;
-use crate::leader::home::LeaseState;
 use crate::leader::old_values::tests::offer_snapshot;
 use crate::leader::resends::{COPIES_MAX, KEPT_FOR, RESEND_WINDOW};
 use crate::messages::claim::SILENCE_MAX;
@@ -430,7 +429,7 @@ fn a_resend_that_has_taken_a_committed_command_over_is_not_refused() {
     let first = &mut abandoned_after_commit(solo, TRIM, false);
     let second = &mut Sending::new(solo, 2, TRIM);
     second.ask(solo);
-    solo.leader.set_lease(LeaseState::Lost);
+    solo.lose_lease();
     finish(solo, &mut [first, second]);
     assert_eq!(second.result(), ":10");
 }

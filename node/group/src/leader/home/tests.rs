@@ -24,6 +24,11 @@ fn statement(epoch: u64, cluster: u8) -> Statement {
 }
 
 impl Solo {
+    /// Closes the gate as the loss of a lease does, also without automatic failover.
+    pub(crate) fn lose_lease(&mut self) {
+        self.leader.gate.lease = LeaseState::Lost;
+    }
+
     /// A group of cluster 1 with these live peers.
     pub(crate) fn linked(peers: &[u8]) -> Solo {
         let mut solo = Solo::new(true);

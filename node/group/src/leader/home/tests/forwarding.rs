@@ -71,7 +71,7 @@ fn a_closed_group_treats_a_forwarded_script_like_a_write() {
     assert_eq!(outcomes.try_recv().unwrap(), [Outcome::NotApplied { leader: None }]);
     solo.hear(2, &statement(2, 1));
     assert_eq!(solo.exec(vec![script()]), [Reply::Int(1)]);
-    solo.leader.set_lease(LeaseState::Lost);
+    solo.lose_lease();
     assert_eq!(solo.exec(vec![script()]), [no_lease()]);
 }
 
