@@ -155,6 +155,8 @@ mod tests {
     fn cached() -> (RowCache, ScanKey, u64) {
         let (cache, fields) =
             (RowCache::new(1 << 20), keys::elements_under(Slot(1), b"h", Type::Hash, b""));
+        // No scan is cached before the first write.
+        cache.write(&[], || ());
         let (scan, note) =
             (cache.scan_key(TABLET, &fields, false, None).unwrap(), cache.emptied.note());
         cache.fill_scan(&scan, note, &Bytes::from("old"));
