@@ -11,6 +11,12 @@ pub struct UnitError {
     expected: &'static str,
 }
 
+/// A count with its noun: `1 replica`, `3 replicas`.
+#[doc(hidden)]
+pub fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Parses a duration of up to a week: `60ms`, `1.5s`, `5min`, `1h 30m`.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
     // The limit keeps the callers' arithmetic far from overflow.

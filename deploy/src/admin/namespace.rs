@@ -18,7 +18,6 @@ use crate::admin::questions;
 use crate::admin::regions::home;
 use crate::admin::regions::outlook::Outlook;
 use crate::admin::restore::sync_guard;
-use crate::admin::status::counted;
 use crate::admin::table::columns;
 use crate::exit::Exit;
 use crate::serve;
@@ -31,7 +30,7 @@ use flotilla_topology::database::{database_number, join_names};
 use flotilla_topology::policy::{Expiration, NamespaceOptions, PublishScope};
 use flotilla_topology::regions::Change;
 use flotilla_topology::routing::{PrefixRule, Routing};
-use flotilla_topology::units::format_size;
+use flotilla_topology::units::{counted, format_size};
 use std::process::ExitCode;
 
 /// What `flotilla namespace` takes.

@@ -18,7 +18,7 @@ use flotilla_failover::status::FailoverStatus;
 use flotilla_topology::api::{ClusterStatus, NodeInfo, Status};
 use flotilla_topology::ids::Role;
 use flotilla_topology::regions::{Crisis, Regions, Summary};
-use flotilla_topology::units::parse_duration;
+use flotilla_topology::units::{counted, parse_duration};
 use futures::future::join_all;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -270,11 +270,6 @@ fn node_line(status: &ClusterStatus, node: &NodeInfo) -> String {
         node.addresses.resp,
         node.addresses.cluster_resp
     )
-}
-
-/// A number with its noun, in the singular or the plural.
-pub(super) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn up(alive: bool) -> &'static str {

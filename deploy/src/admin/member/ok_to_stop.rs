@@ -16,6 +16,7 @@ use flotilla_topology::api::{
 };
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use flotilla_topology::regions::{Answer, Change, Consequence};
+use flotilla_topology::units::counted;
 use flotilla_topology::units::parse_duration;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -348,7 +349,7 @@ impl Rest<'_> {
     /// Why the replicas `left` of so many `voters` cannot serve all clients, if they cannot.
     fn lacks_quorum(&self, left: Vec<&ReplicaInfo>, voters: usize) -> Option<String> {
         if left.len() * 2 <= voters {
-            return Some(format!("a majority of {voters} replicas needs this node"));
+            return Some(format!("a majority of {} needs this node", counted(voters, "replica")));
         }
         let is_up = |replica: &ReplicaInfo| self.nodes.contains_key(replica.node.as_str());
         let (ready, unready): (Vec<&ReplicaInfo>, Vec<&ReplicaInfo>) =
@@ -459,7 +460,7 @@ mod tests {
         assert_eq!(reasons(&five, "n1"), "");
         five.1.unready_replicas.push(ReplicaId(3));
         assert!(reasons(&five, "n1").contains("`n2` is down, and node `n3` has not"));
-        assert!(reasons(&cluster(1), "n1").contains("a majority of 1 replicas needs this node"));
+        assert!(reasons(&cluster(1), "n1").contains("a majority of 1 replica needs this node"));
     }
 
     #[test]
