@@ -420,6 +420,15 @@ impl NodeService {
         Ok(Box::pin(async move { Ok(routes.serve_backup(call).await.encode()) }))
     }
 
+    fn copy_use(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = serde_json::from_slice(payload).map_err(|e| bad_payload(&e))?;
+        let routes = self.routes.clone();
+        Ok(Box::pin(async move {
+            let found = routes.copy_use(request).await.map_err(|e| unreadable(&e))?;
+            Ok(serde_json::json!(found).to_string().into())
+        }))
+    }
+
     fn census(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let group = census::decode_request(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;

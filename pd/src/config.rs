@@ -522,6 +522,7 @@ impl Config {
                 routing: self.bootstrap.routing().map_err(invalid)?,
                 expiration: self.bootstrap.expiration,
                 from_peers: self.dir.join(FROM_PEERS_FILE).exists(),
+                asks_peers: !self.other_pds()?.is_empty(),
             },
             schedule: self.schedule.settings().map_err(ConfigError::Invalid)?,
             backlog_budget_bytes: self.backlog_budget_bytes,
@@ -654,6 +655,7 @@ mod tests {
             routing: Default::default(),
             expiration: Default::default(),
             from_peers: false,
+            asks_peers: false,
         };
         assert_eq!(settings.bootstrap, released);
         let lone = parse("[bootstrap]\nnodes = 1").unwrap();

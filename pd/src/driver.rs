@@ -489,6 +489,7 @@ mod tests {
                 routing: Default::default(),
                 expiration: Default::default(),
                 from_peers: false,
+                asks_peers: false,
             },
             schedule: Default::default(),
             backlog_budget_bytes: 1 << 30,

@@ -182,6 +182,9 @@ async fn answer(
         PdRequest::ConfigureNamespace { name, dry_run, .. } if call.end_loading => {
             Input::NewCopy(NewCopyInput::EndLoading { name, dry_run })
         }
+        PdRequest::ConfigureNamespace { name, .. } if let Some(step) = call.copy_step => {
+            Input::NewCopy(NewCopyInput::Step { name, step })
+        }
         request => {
             Input::Request { process, certificate_seconds_left, level, load: call.load, request }
         }

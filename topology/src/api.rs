@@ -16,6 +16,7 @@ mod links;
 mod load;
 mod lookup;
 mod mixed_slots;
+mod new_copies;
 mod operations;
 mod peer_link;
 mod problems;
@@ -48,6 +49,8 @@ pub use links::{
 pub use load::ClosedGates;
 pub use load::{GroupLoad, LongScript, NodeDisk, NodeLoad};
 pub use mixed_slots::{MixedCount, MixedSlots};
+#[doc(hidden)]
+pub use new_copies::{CopyStep, CopyUse, CopyUseRequest, model_copy};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,

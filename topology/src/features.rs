@@ -101,6 +101,7 @@ features! {
     WaitingClaims:      SIX,   Cluster, "transactions and scripts that wait for a large command";
     GateReports:        SIX,   Cluster, "every node knowing why writes are refused";
     LostHistories:      SIX,   Cluster, "rejoins after a rebuild";
+    ReplacedCopies:     SIX,   Cluster, "giving an unused copy other partitions";
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";

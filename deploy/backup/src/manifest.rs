@@ -146,6 +146,12 @@ impl Namespace {
         }
     }
 
+    /// The size of its files. A node compresses differently, so that only estimates its data.
+    pub fn estimated_bytes(&self) -> u64 {
+        let files = self.groups.iter().flat_map(|group| &group.files);
+        files.fold(0, |sum, file| sum.saturating_add(file.bytes))
+    }
+
     /// Those of its partitions that lie within the slots of a present or former group.
     pub(crate) fn partitions_in(&self, slots: SlotRange) -> Vec<(GroupId, SlotRange)> {
         self.partitions().into_iter().filter(|(_, own)| own.intersects(&slots)).collect()

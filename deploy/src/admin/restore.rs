@@ -61,12 +61,16 @@ pub struct RestoreArgs {
     /// settings, homes and keys of the backup.
     #[arg(long, group = "live", conflicts_with_all = ["into", "node", "pd_rpc", "cluster"])]
     rebuild: bool,
+    /// With --rebuild: create an unused namespace again if it has fewer partitions than in the
+    /// backup.
+    #[arg(long, requires = "rebuild", conflicts_with = "in_place")]
+    recreate: bool,
     /// Also add the ACL users that the target lacks.
     #[arg(long, conflicts_with = "rollback")]
     users: bool,
     /// With --in-place: accept another deployment's backup or an abandoned time, abandon an
     /// unfinished restore, and do not wait for linked clusters. With --rebuild: accept namespaces
-    /// that have keys.
+    /// that have keys, and disks that seem too small.
     #[arg(long, requires = "live")]
     force: bool,
     /// Partitions of each namespace that has to be created. Default: as in the backup.
@@ -236,7 +240,7 @@ async fn rebuild(args: &RestoreArgs, from: &str) -> anyhow::Result<()> {
     let rebuilt = home::reported(args.common.json, request.dry_run, async |steps| {
         let bars = Bars::default();
         let report = |phase, done, total| bars.update(phase, done, total);
-        rebuild::run(&listed, &store, (&request, args.force), (steps, &report)).await
+        rebuild::run(&listed, &store, (&request, args.force, args.recreate), (steps, &report)).await
     });
     rebuilt.await.map(drop)
 }
@@ -287,6 +291,8 @@ mod tests {
             "--from d --at 14:05",
             "--rollback --at 5",
             "--from d --only-missing",
+            "--from d --recreate",
+            "--from d --in-place --recreate",
             "--from d --prefix p --users",
             "--from d --in-place --rebuild",
             "--from d --in-place --rollback",

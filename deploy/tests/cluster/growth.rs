@@ -5,6 +5,7 @@ mod clients;
 pub mod command;
 mod followers;
 mod from_peers;
+mod inheritance;
 mod link_cost;
 mod linked;
 mod mixed_slots;

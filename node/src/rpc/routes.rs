@@ -109,6 +109,7 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         }
         kinds::DIGEST => (Only(&[Syncer, Pd, Client]), Spawned(|node, it| node.digest(it.payload))),
         kinds::CENSUS => (Only(&[Syncer, Pd, Client]), Spawned(|node, it| node.census(it.payload))),
+        kinds::COPY_USE => (Only(&[Pd, Client]), Spawned(|node, it| node.copy_use(it.payload))),
         kinds::BACKUP => (Only(&[Client]), Spawned(|node, it| node.backup(it.payload))),
         _ => return None,
     })
@@ -178,9 +179,9 @@ mod tests {
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));
-        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 120]);
-        assert_eq!(allowed(Role::Pd, false), [34, 37]);
-        assert_eq!(allowed(Role::Pd, true), [34, 36, 37, 39, 41, 45]);
+        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 47, 120]);
+        assert_eq!(allowed(Role::Pd, false), [34, 37, 47]);
+        assert_eq!(allowed(Role::Pd, true), [34, 36, 37, 39, 41, 45, 47]);
         assert_eq!(refusal(Role::Node, kinds::FULL_STATE, true), Some(REFUSED_ROLE));
     }
 }

@@ -6,7 +6,9 @@ use flotilla_cut_off::Nodes;
 pub use flotilla_cut_off::Relay;
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_net::tls::{Tls, TlsFiles};
-use flotilla_topology::api::{ClusterMap, NamespaceHome, PdRequest, PdResponse, Response, Status};
+use flotilla_topology::api::{
+    ClusterMap, CopyStep, NamespaceHome, PdRequest, PdResponse, Response, Status,
+};
 use flotilla_topology::database::expand_name;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
@@ -31,6 +33,8 @@ pub trait OwnPd: Relay {
     /// Asks the leading PD of a cluster. A refusal is an error.
     fn request(&self, id: ClusterId, request: PdRequest)
     -> BoxFuture<'_, Result<Response, String>>;
+    /// Changes a copy in its own cluster.
+    fn change_copy(&self, name: String, step: CopyStep) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// A cluster in an operator's state file.
@@ -202,6 +206,20 @@ impl Clusters {
     /// As [`Clusters::request`], without the answer.
     pub async fn call(&self, id: ClusterId, request: PdRequest) -> anyhow::Result<()> {
         self.request(id, request).await.map(drop)
+    }
+
+    /// Changes a copy in a cluster at format level 6. A PD changes only its own cluster.
+    pub(crate) async fn change_copy(
+        &self,
+        id: ClusterId,
+        name: &str,
+        step: CopyStep,
+    ) -> anyhow::Result<()> {
+        if let Some(pd) = &self.pd {
+            assert_eq!(pd.tls().identity().cluster, id, "a PD rejoins only its own cluster");
+            return pd.change_copy(name.to_owned(), step).await.map_err(anyhow::Error::msg);
+        }
+        self.pds(id)?.client()?.change_copy(name, step).await.map(drop).map_err(with_exit_code)
     }
 
     /// The status of one cluster.

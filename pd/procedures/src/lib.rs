@@ -23,4 +23,5 @@ pub mod standby;
 pub mod switchover;
 #[cfg(test)]
 mod tests;
+pub mod unused_copy;
 mod voter;

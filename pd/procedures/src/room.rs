@@ -39,7 +39,12 @@ pub(crate) fn lack_of_room(snapshot: &Snapshot, cluster: ClusterId) -> Option<St
     if peers.is_empty() || has_begun || is_needed {
         return None;
     }
-    let growth = growth(own, &peers);
+    lack_beside(own, &peers)
+}
+
+/// Why the copies of these peers would not fit into a cluster's groups, if they would not.
+pub(crate) fn lack_beside(own: &Status, peers: &[&Status]) -> Option<String> {
+    let growth = growth(own, peers);
     let lacking = |node: &str| {
         let disk = own.facts.disks.get(node)?;
         let kept = disk.reserve_bytes.saturating_add(NodeDisk::margin_for(disk.reserve_bytes));
@@ -57,7 +62,7 @@ pub(crate) fn lack_of_room(snapshot: &Snapshot, cluster: ClusterId) -> Option<St
     Some(format!(
         "the copy in `{}` would not fit on the disks here, where node `{node}` lacks about {}: \
          delete keys in that cluster, or free space on that node",
-        peers[0].map.name,
+        peers.first()?.map.name,
         format_size(bytes)
     ))
 }

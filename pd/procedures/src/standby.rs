@@ -3,8 +3,7 @@
 use crate::clusters::{Snapshot, name_at};
 use crate::rejoin::rewind;
 use crate::room::lack_of_room;
-use flotilla_topology::api::{HomeState, NamespaceSpec, PdRequest, Status};
-use flotilla_topology::features::Feature;
+use flotilla_topology::api::{HomeState, NamespaceInfo, PdRequest, Status, model_copy};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Defect;
 use std::collections::BTreeMap;
@@ -101,12 +100,13 @@ pub fn is_overtaken(snapshot: &Snapshot, cluster: ClusterId, peer: ClusterId) ->
 /// The requests that create the namespaces with an automatic home that a cluster lacks, by name.
 pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<String, PdRequest> {
     let own = &snapshot.statuses[&cluster].map;
-    let replicas_in_use = own.namespaces.iter().map(|it| it.spec.replicas).max();
+    let maps = || snapshot.statuses.values().map(|it| &it.map);
     let mut requests = BTreeMap::new();
     for peer in snapshot.statuses.values().filter(|it| it.facts.expected_returns.contains(&cluster))
     {
         for (name, policy) in &peer.facts.failover {
-            let (Some(info), Some(home)) = (peer.synced(name), snapshot.home(name)) else {
+            let (Some((_, model)), Some(home)) = (model_copy(maps(), name), snapshot.home(name))
+            else {
                 continue;
             };
             let exists = own.namespace_named(name).is_some();
@@ -114,12 +114,8 @@ pub fn missing_namespaces(snapshot: &Snapshot, cluster: ClusterId) -> BTreeMap<S
             if exists || !policy.automatic || home.home.cluster == cluster {
                 continue;
             }
-            let fits = usize::from(info.spec.replicas) <= own.nodes.len();
-            let replicas = replicas_in_use.filter(|_| !fits).unwrap_or(info.spec.replicas);
-            let spec = NamespaceSpec { replicas, ..info.spec.clone() };
-            let (mut options, home) = (info.options, home.name.clone());
-            options.from_peers = false;
-            options.size_limit.take_if(|_| !own.level.has(Feature::SizeLimits));
+            let (NamespaceInfo { spec, options, .. }, home) =
+                (own.new_copy_of(model), home.name.clone());
             requests.insert(name.clone(), PdRequest::CreateHomeNamespace { spec, options, home });
         }
     }

@@ -33,6 +33,7 @@ mod confirm;
 mod local;
 mod new_copies;
 mod peer_copies;
+mod peer_databases;
 mod round;
 
 use crate::driver::{DriverHandle, View};
@@ -115,6 +116,7 @@ impl Definitions {
         let mut watcher = JoinSet::new();
         watcher.spawn(self.clone().watch_new_copies());
         watcher.spawn(self.clone().watch_peer_copies());
+        watcher.spawn(self.clone().watch_peer_databases());
         let mut rounds = JoinSet::new();
         loop {
             tokio::time::sleep(if self.follows { INTERVAL } else { COMPARE_INTERVAL }).await;

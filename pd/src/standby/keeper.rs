@@ -9,9 +9,8 @@
 //! home is open. It is retried at least once a minute. If two takeovers have made two clusters
 //! fence each other, the one that lost the later takeover lifts its fence and returns.
 //!
-//! A wiped cluster first creates each missing namespace that has an automatic home elsewhere, with
-//! the survivor's partitions, options and replicas. With too few nodes for those replicas, it uses
-//! the highest count among its own namespaces.
+//! A wiped cluster first creates each missing namespace that has an automatic home elsewhere, as a
+//! new copy of the survivor's.
 
 use super::{Standby, files};
 use crate::state::ReturnStage;

@@ -13,12 +13,12 @@ pub(crate) mod service;
 pub use relayed::RelayedRead;
 
 use crate::driver::DriverHandle;
-use crate::state::{Input, ReturnStage};
+use crate::state::{Input, NewCopyInput, ReturnStage};
 use bytes::Bytes;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_procedures::clusters::{OwnPd, Relay};
-use flotilla_topology::api::{ClusterMap, LinkOp, PdRequest, PdResponse, Response};
+use flotilla_topology::api::{ClusterMap, CopyStep, LinkOp, PdRequest, PdResponse, Response};
 use flotilla_topology::ids::{ClusterId, Role};
 use flotilla_topology::older_peers::announces_rejoin;
 use futures::StreamExt;
@@ -184,6 +184,17 @@ impl OwnPd for Standby {
         request: PdRequest,
     ) -> BoxFuture<'_, Result<Response, String>> {
         Box::pin(self.ask(id, request))
+    }
+
+    fn change_copy(&self, name: String, step: CopyStep) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let response =
+                self.driver.call(Input::NewCopy(NewCopyInput::Step { name, step })).await;
+            match from_leader(response.ok_or("this PD is overloaded")?)?.answer {
+                PdResponse::Refused { reason } => Err(reason),
+                _ => Ok(()),
+            }
+        })
     }
 }
 

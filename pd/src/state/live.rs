@@ -101,6 +101,8 @@ pub(super) struct Live {
     pub definitions: Arc<super::definitions::Findings>,
     /// What each namespace that loads from its peers waits for.
     pub new_copy_waits: Arc<BTreeMap<flotilla_topology::ids::NamespaceId, String>>,
+    /// What the peers' PDs have said about their databases, before this cluster has created its own.
+    pub peer_databases: Option<Arc<super::PeerDatabases>>,
     /// When PD loaded its state.
     pub began_ms: u64,
     /// Nodes that were registered at that time and have not been heard from since.

@@ -68,7 +68,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 pub(crate) use namespaces::PARTITIONS_MAX;
-pub use new_copies::NewCopyInput;
+pub use new_copies::{NewCopyInput, PeerDatabases};
 pub(crate) use problems::summary;
 pub use returns::ReturnStage;
 pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
@@ -104,6 +104,8 @@ pub struct Bootstrap {
     pub expiration: flotilla_topology::policy::Expiration,
     /// The cluster joins peers that have data, so the databases load from them.
     pub from_peers: bool,
+    /// The PDs of other clusters are known, and are first asked for their databases.
+    pub asks_peers: bool,
 }
 
 /// What is configured, not decided.

@@ -456,12 +456,14 @@ impl State {
         let mut own = NamespaceOptions::default();
         (own.colocated, own.routing, own.expiration) = (colocated, routing, expiration);
         own.from_peers = options.from_peers;
+        let (default, own) = self.like_peers(default, own);
         self.create_namespace(default, (!own.is_default()).then_some(own))?;
         for name in (1..databases).map(|number| number.to_string()) {
             // An operator may have created it already, with other settings.
             if self.durable.namespaces.values().all(|known| known.info.spec.name != name) {
                 let refusal = |Refusal(why)| Refusal(format!("database {name}: {why}"));
-                self.create_namespace(spec(name.clone(), 1), Some(options)).map_err(refusal)?;
+                let (spec, options) = self.like_peers(spec(name.clone(), 1), options);
+                self.create_namespace(spec, Some(options)).map_err(refusal)?;
             }
         }
         Ok(())
@@ -484,7 +486,8 @@ impl State {
         }
         let replicas = usize::from(self.settings.bootstrap.replicas);
         let unready = ready(&self.hosts(), &self.settings.datacenters, replicas).err();
-        unready.map(|error| error.to_string()).or_else(|| self.awaits_voters())
+        let unready = unready.map(|error| error.to_string());
+        unready.or_else(|| self.awaits_voters()).or_else(|| self.awaits_peer_databases())
     }
 }
 

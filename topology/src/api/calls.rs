@@ -41,6 +41,10 @@ pub struct Call<R = PdRequest> {
     /// Lets a new copy serve before its peers have filled it. Sent like `max_size`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_loading: bool,
+    /// Gives a copy the settings of its peers. Sent like `max_size`. Needs format level 6.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_step: Option<super::CopyStep>,
     /// The calling syncer's part of [`Facts::reached_caps`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reached_caps: BTreeMap<String, u64>,
@@ -63,6 +67,7 @@ impl<R> Call<R> {
             load: None,
             max_size: None,
             end_loading: false,
+            copy_step: None,
             split: None,
             reached_caps: BTreeMap::new(),
             base,

@@ -2,9 +2,8 @@
 
 use super::remedy::Steps;
 use super::{Action, Defect, Question, Regions, Remedy};
-use crate::api::{ClusterStatus, HomeState};
+use crate::api::{ClusterStatus, HomeState, model_copy};
 use crate::database::{expand_name, join_names};
-use crate::features::Feature;
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -423,12 +422,12 @@ impl Regions<'_> {
         if map.namespace_named(namespace).is_some() {
             return Some(Action::Sync(namespace.to_owned(), cluster));
         }
-        let mut info = self.statuses.values().find_map(|status| status.synced(namespace))?.clone();
+        let model = model_copy(self.statuses.values().map(|it| &it.map), namespace);
+        let loading = || self.statuses.values().find_map(|status| status.synced(namespace));
+        let mut info = map.new_copy_of(model.map(|(_, info)| info).or_else(loading)?);
         let home = self.home(namespace)?.name.clone();
         // A home that is created again has lost its state, and a rejoin refills it.
-        info.options.from_peers = map.allows(Feature::NewCopies)
-            && home != cluster
-            && self.fill_sources(id, namespace).is_ok();
+        info.options.from_peers &= home != cluster && self.fill_sources(id, namespace).is_ok();
         Some(Action::Create(info, cluster, home))
     }
 }

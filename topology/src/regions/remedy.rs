@@ -1,6 +1,7 @@
 //! The commands that repair regions. Every message that advises one takes its words from here.
 
 use crate::api::NamespaceInfo;
+use crate::policy::PublishScope;
 use serde::Serialize;
 use std::fmt;
 use std::time::Duration;
@@ -80,6 +81,12 @@ impl Action {
                 if let Some(rule) = options.routing.rule() {
                     add(&["--route-prefix", &char::from(rule.delimiter()).to_string()]);
                     add(&["--route-parts", &rule.parts().to_string()]);
+                }
+                if options.publish == PublishScope::Mesh {
+                    add(&["--publish", "mesh"]);
+                }
+                if let Some(limit) = options.size_limit {
+                    add(&["--max-size", &limit.max_bytes.to_string()]);
                 }
                 if options.from_peers {
                     add(&["--from-peers"]);

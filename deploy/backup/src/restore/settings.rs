@@ -116,16 +116,15 @@ pub fn differences(cluster: &Cluster, source: &Namespace, name: &str) -> Vec<Str
 /// A restore itself is not subject to the limit, so that it never stops half way.
 pub(super) fn size_warning(map: &ClusterMap, source: &Namespace, name: &str) -> Option<String> {
     let limit = map.namespace_named(name)?.options.size_limit?;
-    // The files are compressed differently from a node's, so their size is only an estimate.
-    let files = source.groups.iter().flat_map(|group| &group.files);
-    let bytes = files.fold(0u64, |sum, file| sum.saturating_add(file.bytes));
-    (limit.exceeded || bytes >= limit.share(SizeLimit::WARN_PERCENT)).then(|| {
-        format!(
-            "`{name}` may be over its size limit of {} after the restore, and clients then get \
+    (limit.exceeded || source.estimated_bytes() >= limit.share(SizeLimit::WARN_PERCENT)).then(
+        || {
+            format!(
+                "`{name}` may be over its size limit of {} after the restore, and clients then get \
              -OOM: raise the limit with `flotilla namespace alter {name} --max-size SIZE`",
-            format_size(limit.max_bytes.get())
-        )
-    })
+                format_size(limit.max_bytes.get())
+            )
+        },
+    )
 }
 
 /// The differences in settings that a standalone node does not have.

@@ -11,6 +11,7 @@
 mod ending;
 mod failover;
 mod members;
+mod partitions;
 
 use crate::admin::backup::access::exit;
 use anyhow::bail;
@@ -53,7 +54,7 @@ struct Rebuild<'a> {
 pub(super) async fn run(
     listed: &Clusters,
     store: &Store,
-    (request, force): (&Request, bool),
+    (request, force, recreate): (&Request, bool, bool),
     (steps, report): (&mut Steps, Report<'_>),
 ) -> anyhow::Result<()> {
     let source = Source::read(store).await.map_err(exit)?;
@@ -95,12 +96,20 @@ pub(super) async fn run(
     if !(new.is_empty() || force || request.dry_run) {
         members::await_started(&rebuild.clusters, steps).await;
     }
+    rebuild.match_partitions(&new, recreate, steps).await?;
     // A user that is missing after the first run has been deleted.
     if request.users || (request.namespaces.is_empty() && !new.is_empty()) {
         rebuild.add_users(&backup, steps).await?;
     }
     if !request.dry_run {
-        rebuild.create(&unfinished, steps).await?;
+        rebuild.create(&unfinished).await?;
+    }
+    // Before the homes: a namespace with one is not created again.
+    if !(force || request.dry_run && recreate) {
+        rebuild.check_room(&new).await?;
+    }
+    if !request.dry_run {
+        rebuild.assign_homes(&unfinished, steps).await?;
         lacks.extend(rebuild.set_policies(&new, steps).await);
         rebuild.begin(&unfinished).await?;
     }
@@ -273,13 +282,13 @@ impl Rebuild<'_> {
     }
 
     /// Gives namespaces their settings and homes.
-    async fn create(&self, namespaces: &[&Namespace], steps: &Steps) -> anyhow::Result<()> {
+    async fn create(&self, namespaces: &[&Namespace]) -> anyhow::Result<()> {
         for namespace in namespaces {
             for cluster in self.holders(namespace) {
                 settings::apply(cluster, namespace).await.map_err(exit)?;
             }
         }
-        self.assign_homes(namespaces, steps).await
+        Ok(())
     }
 
     /// Marks namespaces as unfinished in every cluster. Nodes of earlier releases accept that only

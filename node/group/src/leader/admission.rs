@@ -67,6 +67,9 @@ enum Closure {
     Staged,
     Frozen,
     RestoreLock,
+    /// Routers refuse clients then. This holds a write that one of them had admitted before, so
+    /// that a copy that is found unused stays so.
+    Loading,
     Elsewhere,
     Opening,
     AwaitedLease,
@@ -103,8 +106,9 @@ impl Closure {
             Gate::Lease => &[AwaitedLease, LostLease],
             Gate::Confirmation => &[Unconfirmed],
             Gate::Disk => &[VotersFull, OwnDiskFull, BelowHalf, BelowQuarter],
-            // They follow from the map alone, so routers refuse: see `flotilla_eval::admission`.
-            Gate::Loading | Gate::SizeLimit => &[],
+            Gate::Loading => &[Loading],
+            // It follows from the map alone, so routers refuse: see `flotilla_eval::admission`.
+            Gate::SizeLimit => &[],
         }
     }
 
@@ -112,26 +116,27 @@ impl Closure {
     fn answer(self, class: WorkClass) -> Admission {
         use Admission::{Evaluate as Yes, NotApplied as Later, Refused as No};
         use WorkClass::*;
-        let [staged, frozen, restore, away, opening, lease, voters, own, half, quarter] = match class {
-            //                  staged frozen restore away opening lease  voters own    half quarter
-            Read            => [Later, Later, No,     Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
-            Definition      => [Later, Later, No,     Yes, Yes,    Yes,   No,    Later, Yes, Yes],
-            Write           => [Later, Later, No,     No,  Later,  No,    Yes,   Yes,   Yes, Yes],
-            GrowingWrite    => [Later, Later, No,     No,  Later,  No,    No,    Later, Yes, Yes],
-            Script          => [Later, Later, No,     Yes, Later,  Yes,   Yes,   Later, Yes, Yes],
-            ForwardedScript => [Later, Later, No,     No,  Later,  No,    Yes,   Later, Yes, Yes],
-            WritingPoll     => [Later, Later, Yes,    No,  Later,  Later, Yes,   Yes,   Yes, Yes],
-            GrowingMerge    => [Later, Later, Yes,    Yes, Yes,    Yes,   Yes,   Yes,   No,  No],
-            FullSync        => [Later, Later, Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, No],
-            EnableSync      => [Later, Later, Later,  Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
-            LogRetention    => [Later, Yes,   Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
-            SplitStep       => [Yes,   Yes,   Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
-            Bookkeeping     => [Later, Later, Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
+        let [staged, frozen, restore, loading, away, opening, lease, voters, own, half, quarter] = match class {
+            //                  staged frozen restore loading away opening lease  voters own    half quarter
+            Read            => [Later, Later, No,     Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
+            Definition      => [Later, Later, No,     Yes,    Yes, Yes,    Yes,   No,    Later, Yes, Yes],
+            Write           => [Later, Later, No,     Later,  No,  Later,  No,    Yes,   Yes,   Yes, Yes],
+            GrowingWrite    => [Later, Later, No,     Later,  No,  Later,  No,    No,    Later, Yes, Yes],
+            Script          => [Later, Later, No,     Yes,    Yes, Later,  Yes,   Yes,   Later, Yes, Yes],
+            ForwardedScript => [Later, Later, No,     Yes,    No,  Later,  No,    Yes,   Later, Yes, Yes],
+            WritingPoll     => [Later, Later, Yes,    Later,  No,  Later,  Later, Yes,   Yes,   Yes, Yes],
+            GrowingMerge    => [Later, Later, Yes,    Yes,    Yes, Yes,    Yes,   Yes,   Yes,   No,  No],
+            FullSync        => [Later, Later, Yes,    Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, No],
+            EnableSync      => [Later, Later, Later,  Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
+            LogRetention    => [Later, Yes,   Yes,    Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
+            SplitStep       => [Yes,   Yes,   Yes,    Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
+            Bookkeeping     => [Later, Later, Yes,    Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
         };
         match self {
             Closure::Staged => staged,
             Closure::Frozen => frozen,
             Closure::RestoreLock => restore,
+            Closure::Loading => loading,
             Closure::Elsewhere => away,
             Closure::Opening | Closure::AwaitedLease => opening,
             Closure::LostLease | Closure::Unconfirmed => lease,
@@ -148,6 +153,7 @@ impl Closure {
 struct Gates {
     split: SplitGate,
     restore_lock: bool,
+    loading: bool,
     home: HomeAccess,
     own_disk: DiskLevel,
     voters_disk: DiskLevel,
@@ -157,6 +163,7 @@ impl Gates {
     const OPEN: Gates = Gates {
         split: SplitGate::Open,
         restore_lock: false,
+        loading: false,
         home: HomeAccess::Open,
         own_disk: DiskLevel::AboveReserve,
         voters_disk: DiskLevel::AboveReserve,
@@ -168,6 +175,8 @@ impl Gates {
             Closure::Staged => self.split == SplitGate::Staged,
             Closure::Frozen => matches!(self.split, SplitGate::Frozen(_)),
             Closure::RestoreLock => self.restore_lock,
+            // The error of a closed home tells a forwarding port more.
+            Closure::Loading => self.loading && self.home == HomeAccess::Open,
             Closure::Elsewhere => self.home == HomeAccess::Elsewhere,
             Closure::Opening => self.home == HomeAccess::Opening,
             Closure::AwaitedLease => self.home == HomeAccess::AwaitedLease,
@@ -277,6 +286,7 @@ impl Leader {
         Gates {
             split: self.split.record.gate,
             restore_lock: self.restore_lock,
+            loading: self.policy.loading,
             home: self.gate.access(),
             own_disk: self.policy.own_disk,
             voters_disk: self.policy.voters_disk,
@@ -292,7 +302,11 @@ impl Leader {
             | Closure::OwnDiskFull
             | Closure::BelowHalf
             | Closure::BelowQuarter => self.no_space(),
-            Closure::Staged | Closure::Frozen | Closure::Opening | Closure::AwaitedLease => {
+            Closure::Staged
+            | Closure::Frozen
+            | Closure::Loading
+            | Closure::Opening
+            | Closure::AwaitedLease => {
                 unreachable!("{closure:?} holds work, and refuses none")
             }
         }
@@ -351,7 +365,7 @@ impl Leader {
             Ask::Transact(transaction) => self.admit_commands((job, 0), transaction.commands()),
             Ask::WriteAndWatch(command) => self.admit_commands((job, 0), [command]),
             // A step that only reads is part of a command that writes.
-            Ask::Transfer(..) if self.is_closed_unconfirmed(rows)? => {
+            Ask::Transfer(..) if self.policy.loading || self.is_closed_unconfirmed(rows)? => {
                 self.record((job, 0), self.gates().decide_one(WorkClass::Write))
             }
             Ask::Transfer(..)

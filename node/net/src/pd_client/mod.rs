@@ -15,7 +15,7 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{
+use flotilla_topology::api::{CopyStep, 
     Call, ClusterMap, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse, Response,
     SplitRequest,
 };
@@ -231,10 +231,7 @@ impl PdClient {
         request: SplitRequest,
         dry_run: bool,
     ) -> Result<PdResponse, PdError> {
-        let name = name.to_owned();
-        let carrier =
-            PdRequest::ConfigureNamespace { name, colocated: None, publish: None, dry_run };
-        match self.core.call(&carrier, Attached::Split(request)).await?.answer {
+        match self.core.call(&carrier(name, dry_run), Attached::Split(request)).await?.answer {
             // An earlier release ignores the split, and answers the request that carries it.
             PdResponse::LinkPlan { .. } => Err(PdError::Refused(
                 "a split needs format level 5: upgrade every member of this cluster first (see \
@@ -247,10 +244,13 @@ impl PdClient {
 
     /// Lets a namespace that was created with `--from-peers` serve as it is. Answered with a plan.
     pub async fn end_loading(&self, name: &str, dry_run: bool) -> Result<Response, PdError> {
-        let name = name.to_owned();
-        let carrier =
-            PdRequest::ConfigureNamespace { name, colocated: None, publish: None, dry_run };
-        self.core.call(&carrier, Attached::EndLoading).await
+        self.core.call(&carrier(name, dry_run), Attached::EndLoading).await
+    }
+
+    /// Changes the copy of a namespace. A PD below format level 6 ignores the step.
+    #[doc(hidden)]
+    pub async fn change_copy(&self, name: &str, step: CopyStep) -> Result<Response, PdError> {
+        self.core.call(&carrier(name, false), Attached::Copy(step)).await
     }
 
     /// The connections to all known PDs, for RPCs of other kinds.
@@ -300,6 +300,12 @@ enum Attached {
     Nothing,
     Split(SplitRequest),
     EndLoading,
+    Copy(CopyStep),
+}
+
+/// The request that carries an [`Attached`] one, and changes nothing by itself.
+fn carrier(name: &str, dry_run: bool) -> PdRequest {
+    PdRequest::ConfigureNamespace { name: name.to_owned(), colocated: None, publish: None, dry_run }
 }
 
 impl Core {
@@ -325,6 +331,7 @@ impl Core {
             Attached::Nothing => {}
             Attached::Split(request) => call.split = Some(request),
             Attached::EndLoading => call.end_loading = true,
+            Attached::Copy(step) => call.copy_step = Some(step),
         }
         call.unprotected = self.unprotected.load(Ordering::Relaxed);
         call.locked_keys = self.locked_keys.lock().clone();

@@ -79,6 +79,9 @@ pub const CHANGES: u16 = 45;
 /// Ask a leader how its log continues that of a split group. Needs format level 5.
 pub const LINK_SUCCESSION: u16 = 46;
 
+/// Ask a replica whether its group has stored anything, in JSON. Needs format level 6.
+pub const COPY_USE: u16 = 47;
+
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;
 

@@ -15,6 +15,7 @@
 pub(crate) mod notices;
 mod plan;
 pub(crate) mod rewind;
+pub(crate) mod settings;
 
 use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
 use crate::course::{Course, GIVE_UP_AFTER, STEP_AFTER, Waited};
@@ -167,7 +168,8 @@ impl Rejoin<'_> {
         }
     }
 
-    /// The next step. Before one that starts a rejoin, this saves the writes that it will undo.
+    /// The next step. Before one that starts a rejoin, this gives the copies their peers' settings,
+    /// and saves the writes that the rejoin will undo.
     async fn next(
         &self,
         snapshot: &Snapshot,
@@ -185,6 +187,9 @@ impl Rejoin<'_> {
         let step = mesh.next(*stage, self.force || !due.is_empty());
         let starts =
             *stage == Stage::Start && matches!(step, Step::Reconcile(_) | Step::Raise { .. });
+        if starts && let Some(why) = settings::adopt(self, snapshot, report).await? {
+            return Ok(Step::Wait(why));
+        }
         if starts && !due.is_empty() {
             // A rewind stops reads until a peer has answered.
             let is_lost = |peer: &&Status| mesh.own.has_lost_link(peer.map.cluster);
@@ -201,7 +206,8 @@ impl Rejoin<'_> {
                 };
             }
         }
-        let unfinished = rewind::unfinished(snapshot, self.cluster);
+        let unfinished = rewind::unfinished(snapshot, self.cluster)
+            .or_else(|| settings::still_loading(snapshot, self.cluster));
         report.changed |= unfinished.is_some();
         Ok(match (step, unfinished) {
             (Step::Done(_), Some(reason)) => Step::Wait(reason),

@@ -37,6 +37,14 @@ impl OwnPd for Refusing {
         None
     }
 
+    fn change_copy(
+        &self,
+        _: String,
+        _: flotilla_topology::api::CopyStep,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        unreachable!("the copies are alike")
+    }
+
     fn request(
         &self,
         id: ClusterId,

@@ -1,8 +1,9 @@
 //! Namespaces that load from their peers.
 
 use super::*;
-use flotilla_topology::api::LinkOp;
-use flotilla_topology::policy::NamespaceOptions;
+use flotilla_topology::api::{CopyStep, LinkOp};
+use flotilla_topology::ids::NamespaceId;
+use flotilla_topology::policy::{NamespaceOptions, PublishScope};
 
 fn create(synced: bool) -> PdRequest {
     let mut options = NamespaceOptions::default();
@@ -56,4 +57,76 @@ fn the_databases_of_an_added_region_load_until_an_operator_ends_that() {
     assert_eq!(loading(&world), ["default", "1"]);
     world.input(end(false));
     assert_eq!(loading(&world), ["default"]);
+}
+
+/// The databases of a new store, whose peer has split `default` into 16 and publishes to the mesh.
+fn bootstrapped(knew_cluster: bool, from_peers: bool) -> Vec<(u32, NamespaceOptions)> {
+    let bootstrap = Bootstrap {
+        partitions: 1,
+        colocated: true,
+        databases: 2,
+        from_peers,
+        asks_peers: true,
+        ..settings(1, 1).bootstrap
+    };
+    let mut world = World::new(Settings { bootstrap, ..settings(1, 1) });
+    world.register("n1", "e1");
+    assert!(world.state.map().namespaces.is_empty(), "the peers are asked first");
+    let (id, spec) = (NamespaceId(7), spec("default", 16, 3));
+    let models = [("default".into(), NamespaceInfo { id, spec, switched: false, options: mesh() })];
+    let found = PeerDatabases { models: models.into(), knew_cluster };
+    world.input(Input::NewCopy(NewCopyInput::Peers(found)));
+    world.state.map().namespaces.iter().map(|it| (it.spec.partitions, it.options)).collect()
+}
+
+fn mesh() -> NamespaceOptions {
+    let mut options = NamespaceOptions::default();
+    options.publish = PublishScope::Mesh;
+    options
+}
+
+#[test]
+fn only_a_wiped_or_added_region_takes_the_databases_of_its_peers() {
+    let configured = (1, NamespaceOptions::COLOCATED);
+    assert_eq!(bootstrapped(false, false), [configured; 2]);
+    assert_eq!(bootstrapped(true, false), [(16, mesh()), configured]);
+    let (partitions, options) = bootstrapped(false, true)[0];
+    assert!(partitions == 16 && options.from_peers);
+}
+
+#[test]
+fn a_new_store_does_not_wait_long_for_its_peers() {
+    let bootstrap = Bootstrap { asks_peers: true, ..settings(1, 1).bootstrap };
+    let mut world = World::new(Settings { bootstrap, ..settings(1, 1) });
+    world.register("n1", "e1");
+    world.pass(5_000, &["n1"], &[]);
+    assert_eq!(world.state.map().groups.len(), 8);
+}
+
+#[test]
+fn a_copy_is_replaced_only_under_the_map_that_has_closed_it() {
+    let mut world = east();
+    let change = |world: &mut World, step| {
+        let answer = world.input(Input::NewCopy(NewCopyInput::Step { name: "default".into(), step }));
+        answer == Some(PdResponse::Done)
+    };
+    let replace = |world: &World| {
+        let epoch = world.state.map().epoch;
+        CopyStep::Replace { partitions: 16, options: mesh(), epoch }
+    };
+    let while_open = replace(&world);
+    assert!(!change(&mut world, while_open));
+    assert!(change(&mut world, CopyStep::Close));
+    assert_eq!(loading(&world), ["default"]);
+    let before_reopening = replace(&world);
+    assert!(change(&mut world, CopyStep::Open { namespace: NamespaceId(1) }));
+    assert!(loading(&world).is_empty());
+    assert!(change(&mut world, CopyStep::Close));
+    assert!(!change(&mut world, before_reopening));
+
+    let current = replace(&world);
+    assert!(change(&mut world, current) && !change(&mut world, current));
+    let info = world.state.map().namespace_named("default").unwrap();
+    assert_eq!((info.spec.partitions, info.options), (16, mesh()));
+    assert_eq!(world.state.map().groups.len(), 16);
 }

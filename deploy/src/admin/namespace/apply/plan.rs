@@ -10,7 +10,7 @@ use super::PARTITIONS_DEFAULT;
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_procedures::clusters::Snapshot;
 use flotilla_topology::Site;
-use flotilla_topology::api::{ClusterMap, NamespaceInfo, NamespaceSpec};
+use flotilla_topology::api::{ClusterMap, NamespaceInfo, NamespaceSpec, model_copy};
 use flotilla_topology::database::database_number;
 use flotilla_topology::features::Feature;
 use flotilla_topology::file::namespace::{Failover, Namespace};
@@ -167,12 +167,9 @@ impl Entry<'_> {
             }
             let (mut spec, mut options) = settings(self.declared, cluster.replicas);
             if let Some(source) = self.source(&cluster.name)? {
-                (spec.partitions, spec.synced) = (source.spec.partitions, true);
-                let size_limit = options.size_limit;
-                options = source.options;
-                options.size_limit = size_limit;
-                // At a lower level the peers fill it too, but it serves meanwhile.
-                options.from_peers = map.allows(Feature::NewCopies);
+                let declared_limit = self.declared.max_size.map(|_| options.size_limit);
+                NamespaceInfo { spec, options, .. } = source.new_copy(cluster.replicas, map.level);
+                options.size_limit = declared_limit.unwrap_or(options.size_limit);
             }
             if options.size_limit.is_some() && !map.allows(Feature::SizeLimits) {
                 return Err(format!("max_size needs format level 5: upgrade `{}`", map.name));
@@ -189,8 +186,8 @@ impl Entry<'_> {
         if self.copies.is_empty() || !is_synced {
             return Ok(None);
         }
-        let whole = self.copies.iter().filter(|(_, it)| it.spec.synced && !it.options.from_peers);
-        let Some(&(map, source)) = whole.max_by_key(|(_, info)| info.spec.partitions) else {
+        let maps = self.copies.iter().map(|(map, _)| *map);
+        let Some((map, source)) = model_copy(maps, &self.declared.name) else {
             return Err(format!("no copy can fill `{target}`: each is loading or not synced"));
         };
         if self.present_home().is_some_and(|home| home == target) {

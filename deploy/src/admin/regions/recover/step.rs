@@ -5,7 +5,6 @@ use flotilla_procedures::failback::Failback;
 use flotilla_procedures::rejoin::Rejoin;
 use flotilla_procedures::report::Report;
 use flotilla_topology::api::{LinkOp, NamespaceInfo, PdRequest};
-use flotilla_topology::features::Feature;
 use flotilla_topology::regions::Action;
 use std::fmt;
 use std::path::Path;
@@ -38,11 +37,7 @@ impl Step {
             Action::Failback(name) => Some(Step::Failback(name)),
             Action::Rejoin(name) => Some(Step::Rejoin(name)),
             Action::Resume(peer, at) => Some(Step::Resume { peer, at }),
-            Action::Create(mut info, at, home) if at != home => {
-                // The steps that follow would refuse a copy that is still loading.
-                info.options.from_peers = false;
-                Some(Step::Create { info, at, home })
-            }
+            Action::Create(info, at, home) if at != home => Some(Step::Create { info, at, home }),
             _ => None,
         }
     }
@@ -76,10 +71,7 @@ impl Step {
             }
             Step::Create { info, at, home } => {
                 let id = clusters.find(at)?;
-                let (spec, mut options, home) = (info.spec.clone(), info.options, home.clone());
-                if !clusters.status(id).await?.map.allows(Feature::SizeLimits) {
-                    options.size_limit = None;
-                }
+                let (spec, options, home) = (info.spec.clone(), info.options, home.clone());
                 if !report.dry_run {
                     clusters
                         .call(id, PdRequest::CreateHomeNamespace { spec, options, home })

@@ -31,6 +31,7 @@ fn close(solo: &mut Solo, gate: &str) {
         "staged" => leader.split.record.gate = SplitGate::Staged,
         "frozen" => leader.split.record.gate = SplitGate::Frozen(Epoch(1)),
         "restore" => leader.restore_lock = true,
+        "loading" => leader.policy.loading = true,
         "opening" => {
             solo.assign(2, 2);
             solo.assign(3, 1);
@@ -151,32 +152,32 @@ fn submit(solo: &mut Solo, work: &str) -> char {
 /// `.` is evaluated, and `n` is not applied. A capital is a refusal: `L`OADING, `R`EADONLY,
 /// `T`RYAGAIN, `N`OREPLICAS, or a full `D`isk. `/2` is a disk below half of its reserve.
 const ANSWERS: &str = "\
-work            open staged frozen restore opening standby awaited lost strict own own/2 voters voters/2 voters/4
-GET k           .    n      n      L       .       .       .       .    .      .   .     .      .        .
-DEL k           .    n      n      L       n       R       n       T    N      .   .     .      .        .
-SET k v         .    n      n      L       n       R       n       T    N      .   n     D      D        D
-FT.CREATE       .    n      n      L       .       .       .       .    .      .   n     D      D        D
-EVAL_RO         .    n      n      L       .       .       .       .    .      .   .     .      .        .
-EVAL            .    n      n      L       n       .       n       .    .      .   n     .      .        .
-forwarded EVAL  .    n      n      L       n       R       n       T    N      .   n     .      .        .
-MULTI GET       .    n      n      L       .       .       .       .    .      .   .     .      .        .
-MULTI DEL SET   .    n      n      L       n       R       n       T    N      .   n     D      D        D
-WATCH           .    n      n      L       .       .       .       .    .      .   .     .      .        .
-watched SET     .    n      n      L       n       R       n       T    N      .   n     D      D        D
-read events     .    n      n      .       .       .       .       .    .      .   .     .      .        .
-set events      .    n      n      L       .       .       .       .    .      .   .     .      .        .
-BLPOP's poll    .    n      n      .       n       R       n       n    n      .   .     .      .        .
-merged DEL      .    n      n      .       .       .       .       .    .      .   .     .      .        .
-merged SET      .    n      n      .       .       .       .       .    .      .   D     .      D        D
-full sync       .    n      n      .       .       .       .       .    .      .   .     .      .        D
-full sync's end .    n      n      .       .       .       .       .    .      .   .     .      .        .
-restore         .    n      n      .       .       .       .       .    .      .   .     .      .        .
-archive         .    n      .      .       .       .       .       .    .      .   .     .      .        .
-split           .    .      .      .       .       .       .       .    .      .   .     .      .        .
-announce        .    n      .      .       .       .       .       .    .      .   .     .      .        .
-enable sync     .    n      n      n       .       .       .       .    .      .   .     .      .        .
-live set        .    n      n      .       .       .       .       .    .      .   .     .      .        .
-tick            .    n      n      .       .       .       .       .    .      .   .     .      .        .
+work            open staged frozen restore loading opening standby awaited lost strict own own/2 voters voters/2 voters/4
+GET k           .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+DEL k           .    n      n      L       n       n       R       n       T    N      .   .     .      .        .
+SET k v         .    n      n      L       n       n       R       n       T    N      .   n     D      D        D
+FT.CREATE       .    n      n      L       .       .       .       .       .    .      .   n     D      D        D
+EVAL_RO         .    n      n      L       L       .       .       .       .    .      .   .     .      .        .
+EVAL            .    n      n      L       L       n       .       n       .    .      .   n     .      .        .
+forwarded EVAL  .    n      n      L       L       n       R       n       T    N      .   n     .      .        .
+MULTI GET       .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+MULTI DEL SET   .    n      n      L       n       n       R       n       T    N      .   n     D      D        D
+WATCH           .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+watched SET     .    n      n      L       n       n       R       n       T    N      .   n     D      D        D
+read events     .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
+set events      .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+BLPOP's poll    .    n      n      .       n       n       R       n       n    n      .   .     .      .        .
+merged DEL      .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
+merged SET      .    n      n      .       .       .       .       .       .    .      .   D     .      D        D
+full sync       .    n      n      .       .       .       .       .       .    .      .   .     .      .        D
+full sync's end .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
+restore         .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
+archive         .    n      .      .       .       .       .       .       .    .      .   .     .      .        .
+split           .    .      .      .       .       .       .       .       .    .      .   .     .      .        .
+announce        .    n      .      .       .       .       .       .       .    .      .   .     .      .        .
+enable sync     .    n      n      n       .       .       .       .       .    .      .   .     .      .        .
+live set        .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
+tick            .    n      n      .       .       .       .       .       .    .      .   .     .      .        .
 ";
 
 #[test]
