@@ -167,6 +167,9 @@ pub struct NodeRecord {
     /// The latest generation of that directory, if the node has reported one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witnessed: Option<Witnessed>,
+    /// Its disk was nearly full at its last heartbeat.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disk_full: bool,
 }
 
 /// A generation of a node's data directory. A directory with a lower one is an older copy.

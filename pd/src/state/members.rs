@@ -97,7 +97,10 @@ impl State {
         if is_wiped {
             self.accept_wiped(&name);
         }
-        let record = NodeRecord { info: NodeInfo { alive: false, ..node }, directory, witnessed };
+        // A node with a full disk may register and exit before its first heartbeat.
+        let disk_full = !is_wiped && self.durable.nodes.get(&name).is_some_and(|it| it.disk_full);
+        let info = NodeInfo { alive: false, ..node };
+        let record = NodeRecord { info, directory, witnessed, disk_full };
         if self.durable.nodes.get(&name) != Some(&record) {
             self.durable_mut().nodes.insert(name.clone(), record);
         }

@@ -535,6 +535,7 @@ impl State {
             PdRequest::NodeHeartbeat { name, replicas, report } => {
                 let done = self.node_heartbeat(&name, replicas)?;
                 self.take_report(&name, report);
+                self.remember_full_disk(&name);
                 Ok(done)
             }
             PdRequest::PdHeartbeat { name } => self.pd_heartbeat(name),

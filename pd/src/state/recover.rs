@@ -113,7 +113,7 @@ fn next_epoch(map: &ClusterMap) -> Epoch {
 fn node(info: &NodeInfo, map: &ClusterMap) -> (String, NodeRecord) {
     let directory = map.directories.get(&info.name).copied().unwrap_or_default();
     let info = NodeInfo { alive: false, ..info.clone() };
-    (info.name.clone(), NodeRecord { info, directory, witnessed: None })
+    (info.name.clone(), NodeRecord { info, directory, witnessed: None, disk_full: false })
 }
 
 fn syncer(info: &SyncerInfo) -> (String, SyncerRecord) {

@@ -1,7 +1,7 @@
 //! Reports the nodes that are short of disk space: what follows from it, and the one remedy.
 //!
-//! For a node that is down, the disk is reported as of its last heartbeat, until PD itself
-//! restarts.
+//! For a node that is down, the disk is reported as of its last heartbeat. After a restart of PD,
+//! the figures are gone, but the store still says whether the disk was full.
 
 use crate::state::State;
 use crate::state::durable::GroupRecord;
@@ -65,9 +65,18 @@ impl State {
 
     /// Whether a node is down, and its disk was nearly full at its last heartbeat.
     pub(in crate::state) fn is_down_with_full_disk(&self, node: &str) -> bool {
-        let report = self.live.reports.nodes.get(node).and_then(|it| it.report.as_ref());
         !self.live.shown.nodes.contains(node)
-            && (self.is_below_reserve(node) || report.is_some_and(|it| it.disk_full))
+            && self.durable.nodes.get(node).is_some_and(|record| record.disk_full)
+    }
+
+    /// Stores whether the disk of a node that has just sent a heartbeat is nearly full.
+    pub(in crate::state) fn remember_full_disk(&mut self, node: &str) {
+        let disk_full = self.is_below_reserve(node);
+        let has_changed = self.durable.nodes.get(node).is_some_and(|it| it.disk_full != disk_full);
+        if has_changed && self.behind().is_none() {
+            let record = self.durable_mut().nodes.get_mut(node);
+            record.expect("it was found just above").disk_full = disk_full;
+        }
     }
 
     /// The details and the remedy for such a node.

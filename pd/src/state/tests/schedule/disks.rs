@@ -352,4 +352,9 @@ fn nodes_that_died_of_full_disks_are_to_be_started_and_not_given_up() {
     assert!(problems[0].contains("member replace a2") && problems[1].contains("member replace a3"));
     assert_says(&problems[2], &["has no leader", "free disk space on a2, and start a"]);
     assert!(!problems.concat().contains("force-recover"), "{problems:#?}");
+
+    cluster.world.restart();
+    cluster.run(SILENCE_MS + 2_000);
+    let problems = cluster.problems().concat();
+    assert!(problems.contains("nothing is lost") && !problems.contains("force-recover"), "{problems}");
 }
