@@ -124,7 +124,9 @@ impl State {
             self.durable_mut().meta.format = FORMAT;
             self.live.levels.clear();
             self.live.level_raised_ms = Some(self.live.now_ms);
+            self.durable_mut().schedule.level_has_risen = true;
         }
+        self.forget_level_rise();
     }
 
     /// Records the levels that peers have reported to the syncers. Must run before their new

@@ -123,7 +123,7 @@ pub(super) struct Live {
     pub reports: Reports,
     /// The format levels that members have reported.
     pub levels: super::levels::Reported,
-    /// When this PD leader raised the cluster's format level.
+    /// The latest time at which the cluster's format level can have risen, while that matters.
     pub level_raised_ms: Option<u64>,
     /// Nodes that cannot reach each other.
     pub cuts: Cuts,
@@ -166,6 +166,7 @@ impl Live {
         for name in durable.syncers.keys() {
             live.hear_syncer(name).heard_ms += FIRST_GRACE_MS;
         }
+        live.level_raised_ms = durable.schedule.level_has_risen.then_some(now_ms);
         live.unheard = durable.nodes.keys().cloned().collect();
         live
     }

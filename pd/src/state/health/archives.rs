@@ -10,6 +10,9 @@ use std::collections::BTreeSet;
 /// The rest is for the map to reach the node, and for the age of its report.
 const FIRST_ENTRY_SECONDS: f64 = 15.0;
 
+/// The least time for which PD remembers that the format level has risen.
+const LEVEL_RISE_KEPT_MS: u64 = 60_000;
+
 impl State {
     fn node_reports(&self) -> impl Iterator<Item = &NodeReport> {
         self.live.shown.nodes.iter().filter_map(|name| self.report_of(name))
@@ -40,6 +43,18 @@ impl State {
             "{cause}; with --force the split goes ahead, and a running archiver of an earlier \
              release loses the writes that it has not read"
         ))
+    }
+
+    /// Stops doubting the archivers once every group has reported them for a while after the rise.
+    pub(in crate::state) fn forget_level_rise(&mut self) {
+        let is_old = |ms: u64| self.live.now_ms >= ms + LEVEL_RISE_KEPT_MS;
+        if self.live.level_raised_ms.is_some_and(is_old)
+            && self.leaderless().is_empty()
+            && self.archives().iter().all(|it| it.export || self.behind_level_rise(it).is_none())
+        {
+            self.live.level_raised_ms = None;
+            self.durable_mut().schedule.level_has_risen = false;
+        }
     }
 
     /// An archiver has shown that it reads a new level once it is past the latest time at which it

@@ -77,6 +77,9 @@ pub struct Schedule {
     /// The upgrade from format level 1 has paused automatic moves, and no operator has.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub paused_by_upgrade: bool,
+    /// The format level has risen, and an archiver may not have shown yet that it can read it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub level_has_risen: bool,
     /// The staging namespaces of splits whose copy may be wrong. PD drops them instead of swapping.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub spoiled_splits: BTreeSet<NamespaceId>,

@@ -274,9 +274,17 @@ fn an_archive_that_stalls_when_the_level_rises_refuses_a_split_before_it_is_late
     let mut world = cluster(1);
     world.restart_with_store_at(FormatLevel::FOUR);
     assert!(start_with_lag(&mut world, 0.0).unwrap_err().contains("in about 75 s"));
-    world.pass(90_000, &["n1", "n2", "n3"], &[]);
+    world.restart();
+    world.pass(2_000, &["n1", "n2", "n3"], &[]);
+    assert!(start_with_lag(&mut world, 0.0).unwrap_err().contains("has just risen"));
+    // The archiver stalls after 10 s.
+    for lag_seconds in 0..80 {
+        world.now_ms += 1_100;
+        assert!(start_with_lag(&mut world, lag_seconds.into()).is_err());
+    }
     assert!(start_with_lag(&mut world, 80.0).unwrap_err().contains("has just risen"));
     assert_eq!(start_with_lag(&mut world, 10.0), Ok(true));
+    assert!(!world.state.durable.schedule.level_has_risen);
 }
 
 #[test]
