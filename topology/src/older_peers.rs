@@ -98,12 +98,13 @@ impl RefusalKind {
             CutOff,
             Unfinished,
             PeerTooOld,
+            ObsoleteMap,
         ];
         all.into_iter().find(|kind| match kind {
             PdTooOld => reason.starts_with(kind.marker()),
             NodeTooOld => reason == kind.marker(),
             Busy => reason.ends_with(kind.marker()),
-            Unfinished | PeerTooOld => reason.contains(kind.marker()),
+            Unfinished | PeerTooOld | ObsoleteMap => reason.contains(kind.marker()),
             // These cross a link, and gain context on the way.
             NoNamespace | NotSynced | Fenced | MissingPatchBase | NeedsFullSync | CutOff => {
                 reason.contains(kind.marker())

@@ -33,11 +33,13 @@ pub enum RefusalKind {
     Unfinished,
     /// The sender has values that the receiving cluster's release cannot read.
     PeerTooOld,
+    /// A syncer's map is from before its cluster was restored or created again.
+    ObsoleteMap,
 }
 
 use RefusalKind::{
     Busy, CutOff, Fenced, MissingPatchBase, NeedsFullSync, NoNamespace, NodeTooOld, NotSynced,
-    PdTooOld, PeerTooOld, Unfinished,
+    ObsoleteMap, PdTooOld, PeerTooOld, Unfinished,
 };
 
 impl RefusalKind {
@@ -60,6 +62,7 @@ impl RefusalKind {
             CutOff => "may hold writes that were cut off",
             Unfinished => " has not finished: ",
             PeerTooOld => " has values that need format level ",
+            ObsoleteMap => " must discard its map",
         }
     }
 }
@@ -85,6 +88,16 @@ pub fn peer_too_old(
         "namespace `{namespace}`{}{needed}, but cluster `{peer}` is at level {level}: upgrade \
          every member of that cluster",
         PeerTooOld.marker()
+    )
+}
+
+/// The line for [`RefusalKind::ObsoleteMap`]. A syncer before release 0.6.0 does not act on it.
+#[doc(hidden)]
+pub fn obsolete_map(syncer: &str) -> String {
+    format!(
+        "syncer `{syncer}`{}, which is from before the cluster was restored or recreated: if this \
+         lasts, stop the syncer, delete map.json in its `dir`, and start it again",
+        ObsoleteMap.marker()
     )
 }
 

@@ -12,23 +12,24 @@ use super::live::Ahead;
 use super::{Done, State};
 use flotilla_topology::api::PdRequest;
 use flotilla_topology::ids::{Epoch, Identity, Role};
+use flotilla_topology::refusal::obsolete_map;
 
 /// PD hears from every live node within this time after it starts. Until then, its store may be
 /// stale without PD knowing.
 const FIRST_WORDS_MS: u64 = 1_500;
-/// Syncers with a newer map that the status names at most. The others are refused all the same.
-pub(super) const SYNCERS_AHEAD_MAX: usize = 16;
+/// Refused syncers that the status names at most. The others are refused all the same.
+pub(super) const REFUSED_SYNCERS_MAX: usize = 16;
 
 impl State {
     /// Handles a caller that has seen a newer map than PD's. Only a node can halt PD: a syncer's
     /// directory may be left over from before the cluster was restored or recreated.
     pub(super) fn hear_ahead(&mut self, who: &Identity, epoch: Epoch) -> Done {
         if who.role == Role::Syncer && self.live.ahead.is_none() {
-            let named = &mut self.live.syncers_ahead;
-            if named.len() < SYNCERS_AHEAD_MAX || named.contains_key(&who.name) {
-                named.insert(who.name.clone(), self.live.now_ms);
-            }
-            return Done::Behind(syncer_ahead(&who.name));
+            // The store is current if every node has accepted it.
+            let is_current = self.durable.counters.bootstrapped && self.live.unheard.is_empty();
+            let reason = if is_current { obsolete_map(&who.name) } else { syncer_ahead(&who.name) };
+            self.note_refused_syncer(&who.name, &reason);
+            return Done::Behind(reason);
         }
         let ahead = Ahead { who: who.to_string(), epoch };
         let reason = self.what_to_do(&ahead);
@@ -36,6 +37,14 @@ impl State {
             self.live.ahead = Some(ahead);
         }
         Done::Behind(reason)
+    }
+
+    /// Lets the status say why a syncer is refused, which would otherwise seem silent.
+    pub(super) fn note_refused_syncer(&mut self, name: &str, reason: &str) {
+        let named = &mut self.live.refused_syncers;
+        if named.len() < REFUSED_SYNCERS_MAX || named.contains_key(name) {
+            named.insert(name.to_owned(), (self.live.now_ms, reason.into()));
+        }
     }
 
     /// The explanation for operators, if PD has halted because its store is stale.
@@ -76,8 +85,8 @@ impl State {
     }
 }
 
-/// The problem of a syncer whose map is newer than PD's, while no node has reported such a map.
-pub(super) fn syncer_ahead(name: &str) -> String {
+/// The problem of a syncer whose map is newer than PD's, while some nodes may have such a map too.
+fn syncer_ahead(name: &str) -> String {
     format!(
         "syncer `{name}` is refused because it has a newer map than PD: if the cluster was \
          restored or recreated, stop the syncer, delete map.json in its `dir`, and start it again"

@@ -12,7 +12,7 @@
 
 use super::durable::{Durable, FORMAT};
 use super::links::PeerRecord;
-use super::{Done, Refusal, State, refuse};
+use super::{Done, Refusal, State};
 use crate::state::problems::Problems;
 use flotilla_topology::api::{LinkStatus, PdRequest, PeerCluster, Standing};
 use flotilla_topology::features::Feature;
@@ -74,12 +74,16 @@ impl State {
         let cluster = self.durable.level();
         let member = member_of(&request).filter(|_| self.behind().is_none());
         if let Some((role, name)) = member.filter(|_| level < cluster) {
-            refuse!(
+            let reason = format!(
                 "{} `{name:.80}` runs a release of format level {level}, but cluster `{}` is at \
                  level {cluster} and cannot go back: start it with a newer flotilla",
                 role.as_str(),
                 self.settings.name
             );
+            if role == Role::Syncer {
+                self.note_refused_syncer(name, &reason);
+            }
+            return Ok(Done::Refused(reason));
         }
         let member = member.filter(|_| cluster < FormatLevel::CURRENT);
         let member = member.map(|(role, name)| (role, name.clone()));

@@ -109,8 +109,8 @@ pub(super) struct Live {
     pub unheard: BTreeSet<String>,
     /// Evidence that the store is stale. Never cleared once set.
     pub ahead: Option<Ahead>,
-    /// When each syncer was last refused because its cached map is newer than PD's.
-    pub syncers_ahead: BTreeMap<String, u64>,
+    /// When each syncer was last refused for its map or its release, and why.
+    pub refused_syncers: BTreeMap<String, (u64, Arc<str>)>,
     /// By name.
     pub nodes: BTreeMap<String, NodeLive>,
     /// By name.
@@ -205,7 +205,7 @@ impl Live {
     /// Records that a syncer is alive.
     pub fn hear_syncer(&mut self, name: &str) -> &mut SyncerLive {
         let now_ms = self.now_ms;
-        self.syncers_ahead.remove(name);
+        self.refused_syncers.remove(name);
         let returned = !self.shown.syncers.contains(name);
         let syncer = self.syncers.entry(name.to_owned()).or_insert_with(|| SyncerLive {
             heard_ms: now_ms,
@@ -233,7 +233,7 @@ impl Live {
 
     /// Marks members as down that have been silent for too long.
     pub fn notice_silence(&mut self) {
-        self.syncers_ahead.retain(|_, refused_ms| self.now_ms < *refused_ms + AHEAD_SHOWN_MS);
+        self.refused_syncers.retain(|_, (refused_ms, _)| self.now_ms < *refused_ms + AHEAD_SHOWN_MS);
         let (mut gone_nodes, mut gone_syncers) = (Vec::new(), Vec::new());
         let now_ms = self.now_ms;
         let silent = |heard_ms: u64, max_ms| now_ms.saturating_sub(heard_ms) > max_ms;

@@ -272,6 +272,8 @@ enum Done {
         may_pass: bool,
     },
     Behind(String),
+    /// Unlike a [`Refusal`], this keeps what the handler has noted.
+    Refused(String),
     Storage {
         verdict: flotilla_topology::api::StorageVerdict,
         generation: u64,
@@ -660,6 +662,7 @@ impl State {
             }
             Done::Taken { reason, may_pass } => PdResponse::Taken { reason, may_pass },
             Done::Behind(reason) => PdResponse::Behind { reason },
+            Done::Refused(reason) => PdResponse::Refused { reason },
             Done::Storage { verdict, generation } => {
                 let next_replica = flotilla_topology::ids::ReplicaId(self.durable.counters.replica);
                 PdResponse::Storage { verdict, generation, next_replica }

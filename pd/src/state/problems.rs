@@ -191,8 +191,8 @@ impl State {
                 record.info.datacenter, record.info.addresses.rpc
             ));
         }
-        let refused = &self.live.syncers_ahead;
-        lines.extend(refused.keys().map(|name| super::behind::syncer_ahead(name)));
+        let refused = &self.live.refused_syncers;
+        lines.extend(refused.values().map(|(_, reason)| reason.to_string()));
         for (name, record) in &self.durable.syncers {
             if self.live.shown.syncers.contains(name) || refused.contains_key(name) {
                 continue;
@@ -320,7 +320,7 @@ impl State {
             .map(|group| group.id)
             .collect();
         if !unserved.is_empty() && self.durable.present_peers().next().is_some() {
-            let is_refused = !self.live.syncers_ahead.is_empty();
+            let is_refused = !self.live.refused_syncers.is_empty();
             let remedy = if is_refused { "repair the refused one" } else { "start one" };
             lines.push(format!(
                 "{} not served by any live syncer: {remedy}; until then writes accumulate in the \

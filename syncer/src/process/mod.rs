@@ -46,6 +46,7 @@ use flotilla_topology::api::{
     Assignment, ClusterMap, LinkStatus, PdRequest, PdResponse, SyncerInfo,
 };
 use flotilla_topology::ids::{GroupId, Identity, Incarnation, Origin, Role};
+use flotilla_topology::refusal::RefusalKind;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quinn::Endpoint;
@@ -108,6 +109,10 @@ struct Shared {
     mesh_applied: Arc<AtomicU64>,
     assignments: Mutex<BTreeMap<GroupId, RunningAssignment>>,
     raft: tokio::runtime::Handle,
+}
+
+fn has_obsolete_map(error: &PdError) -> bool {
+    RefusalKind::of(&error.to_string()) == Some(RefusalKind::ObsoleteMap)
 }
 
 struct RunningAssignment {
@@ -360,6 +365,9 @@ impl Shared {
         let mut logged = None;
         loop {
             if let Err(error) = self.register().await {
+                if has_obsolete_map(&error) {
+                    self.start_over().await;
+                }
                 // Log each error once: a PD that has lost its store refuses every attempt
                 // immediately.
                 if logged.as_ref() != Some(&error) {
@@ -381,10 +389,7 @@ impl Shared {
         let syncer = self.info.clone();
         let registered = self.pd.call(PdRequest::RegisterSyncer { syncer }).await?;
         // Registering has ended all earlier assignments at PD.
-        self.assignments.lock().retain(|_, kept| {
-            kept.task.abort();
-            false
-        });
+        self.end_assignments();
         if let PdResponse::Registered { map } = registered
             && map.cluster != self.config.cluster
         {
@@ -395,6 +400,21 @@ impl Shared {
             return Err(PdError::Refused(what));
         }
         Ok(())
+    }
+
+    fn end_assignments(&self) {
+        self.assignments.lock().retain(|_, kept| {
+            kept.task.abort();
+            false
+        });
+    }
+
+    /// Gives up a map that describes groups which no longer exist. A syncer stores nothing else.
+    async fn start_over(&self) {
+        self.end_assignments();
+        if let Err(error) = self.pd.discard_map().await {
+            tracing::error!(%error, "cannot set map.json aside");
+        }
     }
 
     /// Sends heartbeats until PD no longer knows this syncer.
@@ -415,6 +435,7 @@ impl Shared {
                     tracing::warn!(%reason, "PD refused the heartbeat: registering again");
                     return sleep(PD_PAUSE).await;
                 }
+                Err(error) if has_obsolete_map(&error) => return,
                 // The client has already retried for a while; the next heartbeat tries again.
                 Err(PdError::Unavailable(_)) => {}
             }

@@ -101,7 +101,7 @@ fn a_restored_cluster_with_a_longer_log_brings_no_deleted_key_back() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
-fn a_syncer_that_outlives_a_wipe_returns_by_the_advice_of_the_status() {
+fn a_syncer_that_outlives_a_wipe_discards_its_map() {
     let _machine = light();
     let demo = small("east,west");
     demo.redis("west", 0).call(&["SET", "before", "v"]);
@@ -111,13 +111,23 @@ fn a_syncer_that_outlives_a_wipe_returns_by_the_advice_of_the_status() {
     others.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     let mut west = demo.restart_west();
 
-    demo.status_says("stop the syncer, delete map.json in its `dir`, and start it again");
-    demo.ctl(&["kill", "west-syncer"]);
-    std::fs::remove_file(syncer[0].join("map.json")).unwrap();
-    demo.ctl(&["restart", "west-syncer"]);
     demo.west_has_diverged();
+    assert!(syncer[0].join("map.json.old").exists());
     demo.rejoin_west();
     west.becomes(&["GET", "before"], "v");
+    demo.verify_equal();
+
+    // The same with a syncer that keeps running, in a later incarnation.
+    for name in ["west-pd", "west-n1"] {
+        demo.ctl(&["kill", name]);
+    }
+    others.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    for name in ["west-pd", "west-n1"] {
+        demo.ctl(&["restart", name]);
+    }
+    demo.status_says("link rejoin west");
+    demo.rejoin_west();
+    demo.redis("west", 0).becomes(&["GET", "before"], "v");
     demo.verify_equal();
     demo.stop();
 }

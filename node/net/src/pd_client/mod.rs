@@ -253,6 +253,23 @@ impl PdClient {
         self.core.call(&carrier(name, false), Attached::Copy(step)).await
     }
 
+    /// Forgets the map, so that PD's next one counts whatever its epoch. The file is kept under
+    /// another name.
+    #[doc(hidden)]
+    pub async fn discard_map(&self) -> io::Result<()> {
+        let mut kept = self.core.kept.lock().await;
+        if let Some(file) = self.core.map_file.clone().filter(|_| kept.is_some()) {
+            let rename = move || std::fs::rename(&file, file.with_extension("json.old"));
+            match tokio::task::spawn_blocking(rename).await? {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        *kept = None;
+        self.core.map.send_replace(None);
+        Ok(())
+    }
+
     /// The connections to all known PDs, for RPCs of other kinds.
     pub fn connections(&self) -> Vec<Client> {
         self.core.pds.lock().clients.clone()

@@ -1,6 +1,6 @@
 //! A PD that is started with an old copy of its store.
 
-use super::super::behind::SYNCERS_AHEAD_MAX;
+use super::super::behind::REFUSED_SYNCERS_MAX;
 use super::super::live::AHEAD_SHOWN_MS;
 use super::super::recover::recovered;
 use super::*;
@@ -38,12 +38,12 @@ fn a_pd_that_is_behind_its_nodes_changes_nothing_and_says_what_to_do() {
 #[test]
 fn every_syncer_with_a_newer_map_is_refused_but_only_some_are_named() {
     let mut world = east();
-    for number in 0..=SYNCERS_AHEAD_MAX {
+    for number in 0..=REFUSED_SYNCERS_MAX {
         let answer = ahead(&mut world, &format!("syncer/s{number}"), 90);
         assert!(matches!(answer, Some(PdResponse::Behind { .. })), "{answer:?}");
     }
     let problems = world.state.status().cluster.problems.concat();
-    assert_eq!(problems.matches("delete map.json").count(), SYNCERS_AHEAD_MAX);
+    assert_eq!(problems.matches("delete map.json").count(), REFUSED_SYNCERS_MAX);
 }
 
 #[test]
@@ -125,4 +125,22 @@ fn a_store_that_is_made_of_a_map_has_all_that_the_map_tells_and_gives_no_number_
     let older = ClusterMap { next_group: GroupId(0), ..(*lost).clone() };
     let refused = recovered(&older, &world.settings).unwrap_err().to_string();
     assert!(refused.contains("older release"), "{refused}");
+}
+
+#[test]
+fn a_syncer_discards_its_map_only_once_every_node_has_accepted_the_store() {
+    use flotilla_topology::refusal::RefusalKind;
+    let verdict = |world: &mut World| match ahead(world, "syncer/s1", 90) {
+        Some(PdResponse::Behind { reason }) => RefusalKind::of(&reason),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(verdict(&mut World::new(settings(3, 3))), None, "an empty store");
+    let mut world = east();
+    world.restart();
+    world.beat(&["n1", "n2"], &[]);
+    assert_eq!(verdict(&mut world), None);
+    world.beat(&["n3"], &[]);
+    assert_eq!(verdict(&mut world), Some(RefusalKind::ObsoleteMap));
+    ahead(&mut world, "node/n1", 40);
+    assert_eq!(verdict(&mut world), None);
 }

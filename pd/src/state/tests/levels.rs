@@ -271,3 +271,13 @@ fn only_a_witness_below_level_5_is_said_to_limit_automatic_homes() {
         assert_eq!(notices.contains("refuse splits"), limits, "{notices}");
     }
 }
+
+#[test]
+fn a_syncer_of_an_earlier_release_is_shown_as_refused_and_not_as_silent() {
+    let mut world = east();
+    world.register_syncer("s1");
+    world.pass(SILENCE_MS + 500, &["n1", "n2", "n3"], &[]);
+    let answer = world.ask_at(OLD, PdRequest::RegisterSyncer { syncer: syncer("s1") });
+    let PdResponse::Refused { reason } = answer else { panic!("{answer:?}") };
+    assert!(world.has_problem(&reason) && !world.has_problem("has sent no heartbeat"));
+}
