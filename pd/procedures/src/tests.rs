@@ -495,3 +495,17 @@ fn a_finished_rewind_is_not_repeated_while_the_groups_have_yet_to_report() {
     all.state_at(EAST).state = HomeState::ReadOnly;
     assert_eq!(due(&all, rejoin::Stage::Raised), 1, "a group has reported, and was not rewound");
 }
+
+#[test]
+fn the_plan_of_a_forced_failover_names_the_keys_that_an_incomplete_target_has_lost() {
+    let mut all = Snapshot::healthy();
+    all.lose(EAST);
+    all.lose(NORTH);
+    let lost = flotilla_topology::api::IncompleteGroup::new(GroupId(1), false);
+    all.at(WEST).facts.incomplete.push(lost);
+    let consent = Consent { fence: [EAST, NORTH].into(), force: true, max_loss: None };
+    let (plan, mut report) = (all.fail_over_with(consent).unwrap(), Report::default());
+    failover::describe(&all, WEST, &plan, &mut report);
+    let steps = serde_json::to_string(&report).unwrap();
+    assert!(steps.contains("`jobs` goes on without the keys that `west` has lost"), "{steps}");
+}

@@ -76,12 +76,15 @@ pub(super) fn describe(snapshot: &Snapshot, target: ClusterId, plan: &Plan, repo
             true => format!("`{to}` is the home of `{namespace}` already: nothing changes"),
             false => format!("`{namespace}` moves to `{to}` (epoch {})", moved.epoch),
         });
+        let is_incomplete = is_incomplete(snapshot, target, namespace);
+        if is_incomplete {
+            report.say(format!("`{namespace}` goes on without the keys that `{to}` has lost"));
+        }
         let is_cut_off = |id: &ClusterId| plan.lost.contains(id) || !counts(own, *id);
         let awaited = plan.lost.first().copied().filter(|_| !is_done);
         let Some(old) = failed_over_from.filter(is_cut_off).or(awaited) else { continue };
         let (time, old) =
             (snapshot.regions().safe_time_ms(target, old, namespace), name_at(own, old));
-        let is_incomplete = is_incomplete(snapshot, target, namespace);
         let time = time.filter(|_| !is_incomplete);
         times.push(time);
         report.say(match time.map(format_time) {
@@ -190,10 +193,6 @@ async fn execute(
     for (namespace, _) in homes.iter().filter(|(it, _)| is_incomplete(snapshot, target, it)) {
         let (nodes, own) = (NodeClients::new(clusters.tls(target)?), &snapshot.statuses[&target]);
         notify_all(&nodes, own, namespace, &Notice::AcceptLoss).await?;
-        report.say(format!(
-            "`{namespace}` goes on without the keys that `{}` has lost",
-            own.map.name
-        ));
     }
     clusters.wait_until_open(target, &homes, deadline, report).await?;
     let own = &snapshot.statuses[&target];
