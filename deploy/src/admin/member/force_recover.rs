@@ -94,7 +94,15 @@ async fn recover(
     let map = status.map.clone();
     let tls = pds.tls()?;
     let alive = map.nodes.iter().filter(|node| node.alive);
-    let asked = alive.map(|node| nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()));
+    let asked = alive.map(async |node| {
+        match nodes::call(&tls, (&map, node), kinds::REPLICA_LOGS, &()).await {
+            Err(_) if args.lost.contains(&node.name) => anyhow::bail!(
+                "PD still lists node `{}` as alive: try again once it has been silent for 10 s",
+                node.name
+            ),
+            answer => answer,
+        }
+    });
     let logs: Vec<Vec<ReplicaLog>> = try_join_all(asked).await?;
     let (lost, recreate_empty) = (args.lost.clone(), args.recreate_empty);
     let request = RecoveryRequest { lost, logs: logs.concat(), recreate_empty, dry_run: true };

@@ -56,6 +56,8 @@ fn one_node_of_three_continues_and_the_two_others_cannot_serve_their_history() {
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "3"]);
     assert!(demo.force_recover(&["--yes"]).unwrap_err().contains("is alive"));
     demo.lose_majority(|| ());
+    let early = demo.force_recover(&[]).unwrap_err();
+    assert!(early.contains("silent for"), "{early}");
     let plan = eventually("PD takes the nodes for lost", || demo.force_recover(&[]));
     assert_eq!((&plan["dry_run"], plan["groups"].as_array().unwrap().len()), (&true.into(), 4));
     let mut survivor = demo.redis("east", 0);
