@@ -512,10 +512,11 @@ fn plan(process: &Process, dir: &Path, program: &Path) -> Plan {
     }
 }
 
-/// Whether a cluster says that it has no peer of that name: then no link to it can live.
-fn is_stranger(statuses: &[&ClusterStatus], name: &str, to: &str) -> bool {
-    let other = statuses.iter().find(|status| status.map.name == to);
-    other.is_some_and(|status| status.map.peers.iter().all(|peer| peer.name != name))
+/// Whether a cluster has fenced another, or has no such peer. No link between them can then be
+/// live.
+fn excludes(statuses: &[&ClusterStatus], at: &str, other: &str) -> bool {
+    let status = statuses.iter().find(|status| status.map.name == at);
+    status.is_some_and(|it| !it.map.peers.iter().any(|peer| peer.name == other && peer.counts()))
 }
 
 fn missing_in(
@@ -550,7 +551,8 @@ fn missing_in(
         }
     }
     for link in link_summary::outgoing(status) {
-        if !link.is_live() && !is_stranger(statuses, name, &link.to) {
+        let is_cut = excludes(statuses, name, &link.to) || excludes(statuses, &link.to, name);
+        if !link.is_live() && !is_cut {
             missing.push(format!(
                 "link {} -> {} is {} in {} of {} groups ({})",
                 link.from,
@@ -563,4 +565,27 @@ fn missing_in(
         }
     }
     missing
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{ClusterMap, LinkState, LinkStatus, PeerCluster, Standing};
+    use flotilla_topology::ids::{ClusterId, GroupId};
+
+    #[test]
+    fn readiness_does_not_wait_for_the_links_of_a_fenced_region() {
+        let awaited_links = |standing| {
+            let all = [(1, "east", "west", standing), (2, "west", "east", Standing::Live)];
+            let [east, west] = all.map(|(id, name, peer, standing)| {
+                let (mut map, id) = (ClusterMap::new(ClusterId(id), name), ClusterId(3 - id));
+                map.peers.push(PeerCluster { id, name: peer.into(), standing, ..<_>::default() });
+                let links = vec![LinkStatus::new(GroupId(1), id, LinkState::Refused)];
+                ClusterStatus { map, links, replicas: vec![], problems: vec![], health: None }
+            });
+            let missing = [&east, &west].map(|it| missing_in(it, (0, 0), &[&east, &west]));
+            missing.concat().iter().filter(|line| line.starts_with("link ")).count()
+        };
+        assert_eq!([Standing::Live, Standing::Fenced].map(awaited_links), [2, 0]);
+    }
 }
