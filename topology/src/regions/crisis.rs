@@ -195,6 +195,12 @@ impl Regions<'_> {
         };
         let name = self.name(home);
         let mut cause = format!("the home `{name}` {cause}");
+        if let Steps::Do(_, Some(Action::ForcedFailover(..))) = remedy
+            && self.statuses.len() > 1
+            && let Some(times) = self.times_in_words(home, namespace)
+        {
+            cause = format!("{cause}; {times}");
+        }
         let moves = matches!(&remedy, Steps::Do(_, Some(Action::Failover(to, _))) if *to != name);
         if moves && self.is_alone(namespace) {
             cause.push_str(", and a failover cuts off the writes that it acknowledged alone");
@@ -283,9 +289,21 @@ impl Regions<'_> {
                     start => Steps::Do(start, None),
                 }
             }
-            // Each would wait for the other's copy, and the peer's has lost nothing.
-            Defect::LostState if peers.len() == 1 && is_unfinished(peers[0]) => {
-                Steps::Do(None, Some(Action::ForcedFailover(self.name(peers[0]), Vec::new())))
+            // Each would wait for another's copy.
+            Defect::LostState if !peers.is_empty() && peers.iter().all(|it| is_unfinished(*it)) => {
+                let newest = self.newest_copy(home, &peers, namespace);
+                let others = self.clusters().into_iter().filter(|it| *it != newest);
+                let mut fenced = Vec::from_iter(others.map(|it| self.name(it)));
+                if fenced.len() == 1 {
+                    fenced.clear();
+                }
+                // One that is down may have a newer copy.
+                match self.to_start(|it| !self.statuses.contains_key(&it) && !self.is_fenced(it)) {
+                    None => {
+                        Steps::Do(None, Some(Action::ForcedFailover(self.name(newest), fenced)))
+                    }
+                    start => Steps::Do(start, None),
+                }
             }
             Defect::LostState | Defect::Rewinding | Defect::Absent | Defect::Incomplete => {
                 self.repair(home, namespace)

@@ -13,6 +13,7 @@ mod history;
 mod incomplete;
 mod loss;
 mod new_copy;
+mod newer_copy;
 mod next_step;
 mod observe;
 mod remedy;

@@ -402,3 +402,46 @@ fn writes_survive_once_every_standby_has_them_unless_the_cluster_has_rejoined() 
     east.map.incarnation.0 += 1;
     assert_eq!(risk(&east), Some(AtRisk::CutOff));
 }
+
+#[test]
+fn of_two_restored_copies_the_newer_one_is_advised() {
+    let crisis = |change: fn(&mut Status, &mut Status)| {
+        let [mut east, mut west] = healthy();
+        assign(&mut east, EAST, HomeState::Opening);
+        assign(&mut west, EAST, HomeState::ReadOnly);
+        for at in [&mut east, &mut west] {
+            let cluster = at.map.cluster;
+            health(at).homes[0].cut_off.push(CutOff { cluster, at_ms: NOW_MS });
+        }
+        change(&mut east, &mut west);
+        Regions::of([&east, &west]).crises().remove(0)
+    };
+    let target = |change| crisis(change).remedy.command.unwrap().join(" ");
+    fn age(older: &mut Status) {
+        health(older).safe_times[0].received_ms = Some(NOW_MS - 60_000);
+    }
+    // Before the links have compared the logs, the times decide.
+    assert_eq!(
+        target(|east, west| {
+            east.links[0].state = LinkState::Disconnected;
+            age(west);
+        }),
+        "failover --to east --force"
+    );
+    assert_eq!(
+        target(|east, _| {
+            east.links[0].state = LinkState::Disconnected;
+            age(east);
+        }),
+        "failover --to west --force"
+    );
+    let text = crisis(|_, west| age(west)).text;
+    assert!(text.contains("`east` 2023-11-14T22:13:20Z, `west` 2023-11-14T22:12:20Z."), "{text}");
+    // A home that went on alone has a time that is too early.
+    assert_eq!(target(|east, _| age(east)), "failover --to east --force");
+    let is_behind = target(|east, west| {
+        age(west);
+        stop_link(east, LinkState::Refused, LinkReason::SenderRolledBack);
+    });
+    assert_eq!(is_behind, "failover --to west --force");
+}

@@ -235,3 +235,76 @@ fn writes_resume_within_ten_seconds_of_a_power_cut_or_a_lost_majority() {
     writes_within_ten_seconds(&demo, ("kill", &["east-n1", "east-n2", "east-syncer"]), "west");
     demo.stop();
 }
+
+/// Copies the disks of a region that keeps running. Returns its directories.
+fn snapshot(demo: &Demo, region: &str) -> [std::path::PathBuf; 3] {
+    let dirs = ["n1", "pd", "syncer"].map(|it| demo.file(&format!("demo/data/{region}-{it}")));
+    demo.ctl(&["pause", region]);
+    dirs.iter().for_each(|dir| crate::harness::copy(dir, &dir.with_extension("old")));
+    demo.ctl(&["resume", region]);
+    demo.is_protected("east");
+    dirs
+}
+
+/// The regions come in the order of their snapshots.
+fn all_regions_start_from_snapshots(flags: &[&str], regions: &[&str]) {
+    let _machine = busy();
+    let demo = automatic(flags);
+    let write = |value: usize| {
+        let (mut east, peers) = (demo.redis("east", 0), (regions.len() - 1).to_string());
+        east.becomes(&["SET", "n", &value.to_string()], "OK");
+        east.becomes(&["WAITDC", &peers, "1000"], &peers);
+        // Several lease requests tell the voters how far the regions have come.
+        sleep(Duration::from_secs(3));
+    };
+    let mut dirs = Vec::new();
+    for (index, region) in regions.iter().enumerate() {
+        write(index + 1);
+        dirs.extend(snapshot(&demo, region));
+    }
+    write(9);
+    regions.iter().for_each(|region| drop(demo.ctl(&["kill", region])));
+    for dir in &dirs {
+        std::fs::remove_dir_all(dir).unwrap();
+        std::fs::rename(dir.with_extension("old"), dir).unwrap();
+    }
+    regions.iter().for_each(|region| drop(demo.ctl(&["restart", region])));
+    let newest = regions[regions.len() - 1];
+    let command = eventually("status advises the newest copy", || {
+        let crisis = demo.status_json()["crises"][0].clone();
+        let words: Vec<String> =
+            serde_json::from_value(crisis["remedy"]["command"].clone()).unwrap_or_default();
+        let has_times =
+            crisis["text"].to_string().contains("the copies reach at least to: `east` 20");
+        ensure(
+            has_times && words.starts_with(&["failover", "--to", newest].map(String::from)),
+            &crisis,
+        )
+        .map(|()| words)
+    });
+    demo.does(&Vec::from_iter(command.iter().map(String::as_str).chain(["--timeout", "60s"])));
+    let saved = demo.file("saved.jsonl");
+    demo.does(&["recover", "--yes", "--timeout", "120s", "--out", saved.to_str().unwrap()]);
+    for region in regions {
+        demo.redis(region, 0).becomes(&["GET", "n"], &regions.len().to_string());
+    }
+    demo.stop();
+}
+
+#[test]
+fn the_home_is_advised_if_its_snapshot_is_the_newer_one() {
+    all_regions_start_from_snapshots(&["--witness"], &["west", "east"]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_standby_is_advised_if_its_snapshot_is_the_newer_one() {
+    all_regions_start_from_snapshots(&["--witness"], &["east", "west"]);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_newest_of_three_snapshots_is_advised() {
+    let flags = ["--datacenters", "east,west,north", "--witness"];
+    all_regions_start_from_snapshots(&flags, &["west", "east", "north"]);
+}
