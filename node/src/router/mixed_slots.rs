@@ -1,12 +1,15 @@
 //! Counts the requests that work only because several slots share a group, so that an operator can
 //! see whether more partitions would break an application.
 //!
-//! A command that the router splits by group does not count, and neither does one whose keys are
-//! already refused. A group's leader counts the scripts whose undeclared keys mix slots.
+//! A command that the router splits by group does not count. A group's leader counts the scripts
+//! whose undeclared keys mix slots.
+//!
+//! A linked split ends colocation before it copies. The requests that then fail are counted apart,
+//! as [`MixedSlots::REFUSED`], so that they can stop the swap. Other refused ones do not count.
 
 use crate::router::Router;
 use crate::router::scatter::place;
-use crate::server::SessionView;
+use crate::server::{ClientPort, SessionView};
 use bytes::Bytes;
 use flotilla_eval::colocation::needs_all_slots;
 use flotilla_group::messages::transaction::Transaction;
@@ -57,8 +60,21 @@ impl Router {
     /// Counts a command outside a transaction, if it mixes slots.
     #[inline]
     pub(super) fn count_mixed(&self, map: &ClusterMap, session: SessionView, command: &Command) {
-        if may_mix(command) && command_mixes(map, session, command) {
-            self.routes.mixed_slots.count((session.namespace, command.spec.name));
+        if may_mix(command) && command_mixes(map, session.namespace, command) {
+            match place(map, session, command.keys()) {
+                Ok(_) => self.routes.mixed_slots.count((session.namespace, command.spec.name)),
+                Err(_) => self.count_refused(map, session),
+            }
+        }
+    }
+
+    /// Counts a request whose keys [`place`] has refused, if colocation would let it work.
+    pub(super) fn count_refused(&self, map: &ClusterMap, session: SessionView) {
+        let lacks_colocation = map.namespace(session.namespace).is_some_and(|info| {
+            info.spec.synced && info.spec.partitions == 1 && !info.options.colocated
+        });
+        if lacks_colocation && session.door != ClientPort::Cluster {
+            self.routes.mixed_slots.count((session.namespace, MixedSlots::REFUSED));
         }
     }
 
@@ -113,11 +129,9 @@ fn may_mix(command: &Command) -> bool {
         && !command.spans_groups()
 }
 
-fn command_mixes(map: &ClusterMap, session: SessionView, command: &Command) -> bool {
-    let namespace = session.namespace;
-    let mixes = keys_mix(map, namespace, command.keys())
-        || (needs_all_slots(map.routing(namespace), command) && has_one_group(map, namespace));
-    mixes && place(map, session, command.keys()).is_ok()
+fn command_mixes(map: &ClusterMap, namespace: NamespaceId, command: &Command) -> bool {
+    keys_mix(map, namespace, command.keys())
+        || (needs_all_slots(map.routing(namespace), command) && has_one_group(map, namespace))
 }
 
 fn transaction_mixes(map: &ClusterMap, namespace: NamespaceId, transaction: &Transaction) -> bool {

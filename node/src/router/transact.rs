@@ -61,7 +61,8 @@ impl Router {
             // The other commands decide the group.
             return check_keyless(&map, session.namespace, command);
         }
-        let (group, slot) = place(&map, session, command.keys())?;
+        let placed = place(&map, session, command.keys());
+let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
         match self.routes.leader(&map, group, None) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
             Target::Node(node) if self.routes.redirects(&map, session, group) => {
@@ -82,7 +83,7 @@ impl Router {
     ) -> Result<Vec<Watch>, Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
         keys.iter().try_for_each(|key| self.admit_key(key))?;
-        let at = place(&map, session, keys.iter())?;
+        let at = place(&map, session, keys.iter()).inspect_err(|_| self.count_refused(&map, session))?;
         self.count_mixed_keys(&map, session.namespace, "watch", &keys);
         let ask = Ask::Watch(keys.clone());
         let limits = BatchLimits::of_request(self.deadline(), None);
@@ -114,7 +115,7 @@ impl Router {
         for condition in &transaction.conditions {
             self.admit_key(&condition.key)?;
         }
-        let at = place_transaction(&map, session, &transaction)?;
+        let at = place_transaction(&map, session, &transaction).inspect_err(|_| self.count_refused(&map, session))?;
         match &transaction.then[..] {
             [only] if replying.is_for_command() => self.count_mixed(&map, session, only),
             _ => self.count_mixed_transaction(&map, session.namespace, &transaction),

@@ -56,6 +56,10 @@ fn peer_copy(status: Option<&Status>, own: ClusterId, name: &str) -> PeerCopy {
         PeerCopy::Colocated
     } else if status.map.peer(own).is_some_and(|peer| peer.paused) {
         PeerCopy::Paused
+    } else if status.synced(name).is_some_and(|info| info.spec.partitions > 1) {
+        PeerCopy::Partitioned
+    } else if let Some(count) = status.facts.refused_mixed_slots.get(name) {
+        PeerCopy::Refusing(*count)
     } else {
         PeerCopy::Ready
     }

@@ -2,7 +2,7 @@
 //! survive more partitions. Nothing is stored: every heartbeat repeats its node's counts.
 
 use super::State;
-use flotilla_topology::api::{MixedSlots, NamespaceInfo};
+use flotilla_topology::api::{MixedCount, MixedSlots, NamespaceInfo};
 use flotilla_topology::ids::NamespaceId;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -58,8 +58,10 @@ impl State {
     fn mixed_requests(&self, info: &NamespaceInfo) -> Option<String> {
         let reports = self.live.nodes.keys().filter_map(|node| self.mixed_slots_of(node));
         let (mut sums, mut total, mut seconds) = (BTreeMap::<&str, u64>::new(), 0u64, 0u64);
+        let is_served =
+            |it: &&MixedCount| it.namespace == info.id && it.command != MixedSlots::REFUSED;
         for report in reports {
-            for count in report.counts.iter().filter(|it| it.namespace == info.id) {
+            for count in report.counts.iter().filter(is_served) {
                 let sum = sums.entry(count.command.as_str()).or_default();
                 *sum = sum.saturating_add(count.requests);
                 total = total.saturating_add(count.requests);
@@ -82,6 +84,19 @@ impl State {
             Vec::from_iter(named).join(", "),
             if info.options.routing.is_key() { "{hash tag}" } else { "routing prefix" }
         ))
+    }
+
+    /// By namespace, the recent requests that were refused only for lack of colocation.
+    pub(super) fn refused_mixed_slots(&self) -> BTreeMap<String, u64> {
+        let reports = self.live.nodes.keys().filter_map(|node| self.mixed_slots_of(node));
+        let mut sums = BTreeMap::<String, u64>::new();
+        for count in reports.flat_map(|it| &it.counts).filter(|it| it.command == MixedSlots::REFUSED) {
+            if let Some(info) = self.map.namespace(count.namespace) {
+                let sum = sums.entry(info.spec.name.clone()).or_default();
+                *sum = sum.saturating_add(count.requests);
+            }
+        }
+        sums
     }
 
     /// A node's last counts. They outlast the node by one window, because its clients move on to

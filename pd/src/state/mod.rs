@@ -444,6 +444,7 @@ impl State {
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
         facts.operator_merges = self.operator_merges();
+        facts.refused_mixed_slots = self.refused_mixed_slots();
         facts.incomplete = self.incomplete_groups();
         facts.needs_repair = self.nodes_to_repair();
         facts.groups = self.group_loads();

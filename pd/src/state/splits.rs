@@ -216,6 +216,9 @@ impl State {
         if !waits.is_empty() {
             return Ok(plan(false, waits));
         }
+        if !force {
+            self.check_no_refused_requests(staging, self.info_of(split.target))?;
+        }
         // `publish` gives the changed map the next epoch.
         split.attempt = Epoch(self.durable.counters.epoch.0 + 1);
         self.store_split(staging, split, SplitPhase::Pausing);

@@ -19,6 +19,10 @@ pub struct MixedSlots {
 impl MixedSlots {
     /// How long a request counts as recent.
     pub const WINDOW: Duration = Duration::from_secs(3_600);
+    /// Stands for a command in the count of requests that were refused only because a synced
+    /// namespace with one partition is not colocated.
+    #[doc(hidden)]
+    pub const REFUSED: &str = "crossslot";
 
     /// The counts of the last `observed_seconds`.
     pub fn new(observed_seconds: u64, counts: Vec<MixedCount>) -> MixedSlots {

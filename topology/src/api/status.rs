@@ -35,6 +35,9 @@ pub struct Facts {
     /// By the peer's name, the `merge_epoch` of the last `link merge`, which compares all rows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_merges: BTreeMap<String, u64>,
+    /// By namespace, the recent requests that were refused only for lack of colocation.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused_mixed_slots: BTreeMap<String, u64>,
     /// This cluster is rejoining its peers by itself, and needs no operator so far.
     pub rejoining: bool,
     /// This PD would begin such a rejoin if a peer expected it: it knows of no obstacle.

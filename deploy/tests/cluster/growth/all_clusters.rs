@@ -344,3 +344,38 @@ fn a_standby_from_disks_of_a_manual_period_takes_no_write_and_recovers() {
     };
     restore_west_between(manual, split, &REGIONS);
 }
+
+#[test]
+fn requests_that_fail_without_colocation_stop_the_first_swap() {
+    let _machine = light();
+    let demo = start(true);
+    let diagnosis = Diagnosis(&demo);
+    let mut command = Splitting::start_in(&demo, &REGIONS, PARTITIONS, Some("west:copying"));
+    let mut east = demo.redis("east", 0);
+    let fails = |east: &mut crate::harness::Redis, line: &[&str]| {
+        let reply = east.try_call(line);
+        ensure(reply.as_ref().is_err_and(|it| it.contains("CROSSSLOT")), reply)
+    };
+    eventually("colocation has ended", || fails(&mut east, &["RENAME", "absent", "b"]));
+    fails(&mut east, &["WATCH", "a", "b"]).unwrap();
+    fails(&mut east, &["EVAL", "return redis.call('get', 'b')", "1", "a"]).unwrap();
+    eventually("east's PD has the count", || {
+        let pd = &demo.cluster("east")["pd"][0];
+        let status = crate::harness::http_json(pd, "/api/v1/status")?.1.to_string();
+        ensure(status.contains(r#""refused_mixed_slots":{"default":3}"#), status)
+    });
+    // West's PD asks twice a second.
+    std::thread::sleep(Duration::from_secs(2));
+    assert!(!command.run_to_end().0.success());
+    assert_eq!(partitions_in(&demo, "west"), 1);
+    let output = std::fs::read_to_string(demo.file("split.log")).unwrap();
+    assert!(output.contains("(3 in `east`)") && output.contains("colocate default"), "{output}");
+
+    demo.does(&words("namespace split default --all-clusters --cancel"));
+    for region in REGIONS {
+        demo.does(&["namespace", "colocate", "default", "--cluster", region]);
+    }
+    east.becomes_despite(&["RENAME", "counter", "b"], "OK", &["CROSSSLOT"]);
+    drop((command, diagnosis));
+    demo.stop();
+}

@@ -34,9 +34,11 @@ impl Window {
         }
         for ((namespace, command), requests) in counts {
             let Some(info) = map.namespace(namespace) else { continue };
-            let name = info.spec.name.clone();
-            metrics::counter!("flotilla_mixed_slots_total", "namespace" => name, "command" => command)
-                .increment(requests);
+            if command != MixedSlots::REFUSED {
+                let name = info.spec.name.clone();
+                metrics::counter!("flotilla_mixed_slots_total", "namespace" => name, "command" => command)
+                    .increment(requests);
+            }
             self.record(namespace, command, requests, now);
         }
         self.0.retain(|namespace, _| map.namespace(*namespace).is_some());
@@ -63,7 +65,7 @@ impl Window {
                     sums.push(MixedCount::new(namespace, command, sum));
                 }
             }
-            sums.sort_by_key(|it| Reverse(it.requests));
+            sums.sort_by_key(|it| (it.command != MixedSlots::REFUSED, Reverse(it.requests)));
             if sums.len() > NAMED_MAX {
                 let rest = sums.drain(NAMED_MAX..).map(|it| it.requests).sum();
                 sums.push(MixedCount::new(namespace, "other", rest));

@@ -22,6 +22,10 @@ pub enum PeerCopy {
     Colocated,
     /// The peer has paused its link to this cluster.
     Paused,
+    /// It has several partitions, so colocation cannot return.
+    Partitioned,
+    /// So many recent requests were refused there for lack of colocation.
+    Refusing(u64),
     /// Its PD has not answered.
     Unknown,
 }
@@ -72,6 +76,37 @@ impl State {
             refuse!(
                 "namespace `{name}` is synced and colocated: first run `flotilla namespace \
                  colocate {name} --off` in every cluster"
+            );
+        }
+        Ok(())
+    }
+
+    /// Refuses the first swap in any cluster, if requests fail that colocation would let work. After
+    /// that swap, colocation cannot return.
+    pub(super) fn check_no_refused_requests(
+        &self,
+        staging: NamespaceId,
+        target: &NamespaceInfo,
+    ) -> Result<(), Refusal> {
+        let name = &target.spec.name;
+        let own = self.refused_mixed_slots().remove(name).filter(|_| target.spec.partitions == 1);
+        let mut found = Vec::from_iter(own.map(|count| format!("{count} in `{}`", self.map.name)));
+        for peer in self.durable.present_peers() {
+            match self.live.peer_copies.get(&(staging, peer.id)) {
+                Some(PeerCopy::Partitioned) => return Ok(()),
+                Some(PeerCopy::Refusing(count)) if target.spec.partitions == 1 => {
+                    found.push(format!("{count} in `{}`", peer.name));
+                }
+                _ => {}
+            }
+        }
+        if !found.is_empty() {
+            refuse!(
+                "requests that mix slots get CROSSSLOT since `{name}` is not colocated ({}), and a \
+                 swap would make that permanent. To let them work, run `flotilla namespace split \
+                 {name} --all-clusters --cancel`, and then `flotilla namespace colocate {name}` in \
+                 every cluster. To go on without them, pass --force",
+                found.join(", ")
             );
         }
         Ok(())
@@ -171,7 +206,7 @@ impl State {
                 "the PD of `{name}` does not say whether the namespace is colocated there: start \
                  it, or add its `pd` addresses to the topology file and restart this PD"
             )),
-            PeerCopy::Ready | PeerCopy::Unknown => None,
+            PeerCopy::Ready | PeerCopy::Partitioned | PeerCopy::Refusing(_) | PeerCopy::Unknown => None,
         }
     }
 }

@@ -166,6 +166,9 @@ impl Commands<'_> {
         let (own, mut mixed) = (self.draft.slot, false);
         let slots = first.into_iter().chain(slots).inspect(|slot| mixed |= Some(*slot) != own);
         if !may_use_together(&leader.policy, is_synced, leader.context.slots, slots) {
+            if leader.context.slots == SlotRange::ALL {
+                leader.mixed_scripts.count(flotilla_topology::api::MixedSlots::REFUSED);
+            }
             let part = if routing.is_key() { "{hash tag}" } else { "routing prefix" };
             return Err(Refusal::Error(Reply::error(format!(
                 "CROSSSLOT Script attempted to access a key outside its slot: declare a key and \

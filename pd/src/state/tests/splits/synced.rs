@@ -240,3 +240,22 @@ fn only_a_rewind_from_before_the_swap_has_the_parents() {
         assert_eq!(layout(&map), groups);
     }
 }
+
+#[test]
+fn refused_requests_in_any_cluster_stop_only_the_first_swap() {
+    use flotilla_topology::api::{MixedCount, MixedSlots};
+    let pauses = |own: u64, peer, force| {
+        let mut world = linked();
+        let counts = (own > 0).then(|| MixedCount::new(JOBS, MixedSlots::REFUSED, own));
+        report(&mut world, |load, _| {
+            load.mixed_slots = Some(MixedSlots::new(60, counts.iter().cloned().collect()));
+        });
+        assert_eq!(start(&mut world, 4), Ok(true));
+        report_peer(&mut world, peer);
+        send(&mut world, SplitRequest::Pause { staging: STAGING, force });
+        phase(&world) == Some(SplitPhase::Pausing)
+    };
+    assert!(pauses(0, PeerCopy::Ready, false));
+    assert!(!pauses(1, PeerCopy::Ready, false) && !pauses(0, PeerCopy::Refusing(1), false));
+    assert!(pauses(1, PeerCopy::Refusing(1), true) && pauses(1, PeerCopy::Partitioned, false));
+}
