@@ -45,6 +45,10 @@ pub struct SplitArgs {
     /// that cluster from a machine in its region.
     #[arg(long, requires = "all_clusters")]
     no_copy: bool,
+    /// With --all-clusters, also move the other databases that have a home, so that a Sentinel
+    /// client finds them all in one region.
+    #[arg(long, requires = "all_clusters")]
+    with_databases: bool,
     /// Give up after waiting this long for a link, a peer or a switchover. The copy has no limit.
     #[arg(long, value_parser = parse_duration, default_value = "600s")]
     timeout: Duration,

@@ -379,3 +379,27 @@ fn requests_that_fail_without_colocation_stop_the_first_swap() {
     drop((command, diagnosis));
     demo.stop();
 }
+
+#[test]
+fn databases_that_share_a_manual_home_are_named_and_can_move_with_default() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&words("--nodes 1 --rtt 10ms"));
+    demo.moves_home(&words("namespace home 0-1 east"));
+    let line = "namespace split default --partitions 2 --all-clusters --timeout 90s";
+    let plan = demo.does_when_possible(&words(line));
+    for part in ["warning: `1` stay in `east`", "--with-databases", "forwarding port"] {
+        assert!(plan.contains(part), "{plan}");
+    }
+    let homes = || Vec::from_iter(demo.status_of("west").map.homes.into_iter().map(|it| it.name));
+    let run = |flags: &str| demo.tool(&words(&format!("{line} --with-databases --yes{flags}")));
+    for (region, home) in [("west", "east"), ("east", "west")] {
+        let stopped = run(" --no-copy");
+        assert_eq!(stopped.status.code(), Some(6), "{}", output_text(&stopped));
+        assert_eq!(homes(), [home; 2]);
+        Splitting::start_in(&demo, &[region], PARTITIONS, None).finish();
+    }
+    let last = run("");
+    assert!(last.status.success(), "{}", output_text(&last));
+    assert_eq!(homes(), ["east"; 2]);
+    demo.stop();
+}

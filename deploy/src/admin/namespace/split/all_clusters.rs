@@ -16,6 +16,7 @@ use flotilla_procedures::report::Report;
 use flotilla_procedures::switchover::Checks;
 use flotilla_split::{Event, Splitter, stop_at};
 use flotilla_topology::api::{PdRequest, SchedulePlan, SplitRequest};
+use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -163,12 +164,23 @@ impl Run<'_> {
         if let Some(home) = copies.home.filter(|it| unsplit.contains(it) && !is_alone) {
             if copies.is_scattered && copies.first_home().is_none() {
                 bail!(
-                    "`{set}` fail over together, but have different homes: first run {}",
+                    "`{set}` move together, but have different homes: first run {}",
                     self.switchover_command(home, &copies)?
                 );
             }
             let at = self.clusters.name(home);
             lines.push(format!("the home of `{set}` moves to a standby while `{at}` is split"));
+            lines.push(format!(
+                "for all of that copy, the plain port of `{at}` refuses writes to them: clients \
+                 need Sentinel or the forwarding port"
+            ));
+            if !copies.left_behind.is_empty() {
+                lines.push(format!(
+                    "warning: `{}` stay in `{at}`, where Sentinel clients that connect through \
+                     `{name}` cannot write to them meanwhile: --with-databases moves them too",
+                    join_names(copies.left_behind.iter().map(String::as_str))
+                ));
+            }
         }
         if let Some(home) = copies.first_home().or(copies.home) {
             lines.push(format!("in the end, `{}` is the home", self.clusters.name(home)));
@@ -187,7 +199,7 @@ impl Run<'_> {
     /// Deletes the unfinished copies in the clusters that answer, and leaves the home where it is.
     async fn cancel(&mut self) -> anyhow::Result<()> {
         let all = self.clusters.ask_all().await;
-        let copies = Copies::of(&all, &self.args.name);
+        let copies = Copies::of(&all, &self.args.name, self.args.with_databases);
         for (id, copy) in &copies.by_cluster {
             let cancel = (!copy.has_old_groups).then_some(SplitRequest::Cancel);
             let forget = copy.returns_to.map(|_| SplitRequest::ReturnHome { to: None });
@@ -244,7 +256,7 @@ impl Run<'_> {
                 .chain(all.silent.keys().copied())
                 .try_for_each(|id| self.clusters.check_listed(id))?;
             let Some((id, why)) = all.silent.iter().next() else {
-                let copies = Copies::of(&all, &self.args.name);
+                let copies = Copies::of(&all, &self.args.name, self.args.with_databases);
                 return self.check_exists(&copies).map(|()| copies);
             };
             let reason = format!("`{}` is unreachable: {why}", self.clusters.name(*id));
@@ -315,7 +327,7 @@ impl Run<'_> {
         };
         if exit::number_of(&error) != exit::INTERRUPTED
             && before.home != Some(id)
-            && Copies::of(&self.clusters.ask([id]).await, name).home == Some(id)
+            && Copies::of(&self.clusters.ask([id]).await, name, false).home == Some(id)
         {
             self.report.say(format!("{at}: it has become the home, so its split continues later"));
             return Ok(false);

@@ -3,6 +3,7 @@
 
 use flotilla_procedures::clusters::{Snapshot, link_fault};
 use flotilla_topology::api::{HomeState, Status};
+use flotilla_topology::database::{DEFAULT_NAMESPACE, database_number};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::SplitPhase;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,6 +31,8 @@ pub struct Copies {
     /// The namespaces that fail over with this one, and then this one. A switchover in this order
     /// is incomplete until this one has moved.
     pub set: Vec<String>,
+    /// The databases that share the home of `default`, and do not move with it.
+    pub left_behind: Vec<String>,
     /// The namespaces of the set have different homes.
     pub is_scattered: bool,
     /// Why the copies do not protect each other now.
@@ -50,7 +53,8 @@ pub enum Step {
 }
 
 impl Copies {
-    pub fn of(all: &Snapshot, name: &str) -> Copies {
+    /// `with_databases` adds all databases that have a home to the set.
+    pub fn of(all: &Snapshot, name: &str, with_databases: bool) -> Copies {
         let copy_in = |status: &Status| {
             let info = status.map.namespace_named(name)?;
             let phase = status.map.split_of(info.id).map(|(_, split)| split.phase);
@@ -66,7 +70,14 @@ impl Copies {
         let home_of = |name: &str| all.home(name).map(|it| it.home.cluster);
         let home = home_of(name);
         let at_home = home.and_then(|id| all.statuses.get(&id));
-        let set = at_home.map_or_else(|| vec![name.to_owned()], |status| set_of(status, name));
+        let mut set = at_home.map_or_else(|| vec![name.to_owned()], |status| set_of(status, name));
+        let homes = at_home.into_iter().flat_map(|status| status.homes()).map(|it| &it.namespace);
+        let databases = homes.filter(|it| database_number(it).is_some() && !set.contains(it));
+        let mut left_behind = Vec::from_iter(databases.cloned());
+        if with_databases {
+            set.splice(..0, left_behind.drain(..));
+        }
+        left_behind.retain(|it| name == DEFAULT_NAMESPACE && home_of(it) == home);
         let state = at_home.and_then(|status| status.home(name)).map(|it| it.state);
         Copies {
             by_cluster: all.statuses.values().filter_map(copy_in).collect(),
@@ -74,6 +85,7 @@ impl Copies {
             is_moving: state != Some(HomeState::Open),
             is_scattered: set.iter().any(|it| home_of(it) != home),
             set,
+            left_behind,
             fault: fault(all, name),
         }
     }
