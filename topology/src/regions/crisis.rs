@@ -255,12 +255,14 @@ impl Regions<'_> {
 
     fn lacks_votes(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
         let absent = &self.lost_lease(home, namespace)?.absent_voters;
-        let clusters = self.clusters().into_iter().filter(|id| absent.contains(&self.name(*id)));
+        // A home whose own voter abstains, as after a rebuild of its store, needs the other voters.
+        let is_absent = |id: &ClusterId| *id != home && absent.contains(&self.name(*id));
+        let clusters = self.clusters().into_iter().filter(is_absent);
         // A cluster that still has a majority shows that the home is the one that is cut off.
         let has_majority = |id| self.facts.get(&id).is_some_and(|it| it.absent_voters.is_empty());
         let clusters = clusters.map(|id| if has_majority(id) { home } else { id });
         let start = clusters.min_by_key(|id| self.is_fenced(*id)).map(|id| self.name(id));
-        let start = start.or(absent.first().cloned()).unwrap_or_else(|| self.name(home));
+        let start = start.or(absent.iter().find(|it| **it != self.name(home)).cloned()).unwrap_or_else(|| self.name(home));
         let why = match absent.is_empty() {
             true => "although its PD reaches the voters".to_owned(),
             false => format!("and gets no vote from `{}`", absent.join("`, `")),
@@ -396,7 +398,14 @@ impl Regions<'_> {
             None | Some(Defect::Unreachable | Defect::Leaderless) => {
                 Steps::Do(Some(self.name(id)), None)
             }
-            Some(Defect::Absent) => Steps::Do(None, self.create(id, namespace)),
+            Some(Defect::Absent) => match self.create(id, namespace) {
+                Some(Action::Create(info, at, home)) if at == home => {
+                    let holders = self.statuses.values().filter(|it| it.synced(namespace).is_some());
+                    let holders = holders.map(|it| it.map.name.clone()).collect();
+                    Steps::CreateOrDrop(Box::new(Action::Create(info, at, home)), holders)
+                }
+                action => Steps::Do(None, action),
+            },
             Some(Defect::Incomplete) => match self.blocks_refill(id, namespace) {
                 Some(peer) => self.repair(peer, namespace),
                 None => self.await_refill(),

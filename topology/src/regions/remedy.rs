@@ -143,6 +143,8 @@ pub(super) enum Steps {
     AwaitTakeover(String),
     /// Find out whether this cluster is down or only cut off. It takes writes in that case.
     Check(String),
+    /// Create a namespace again at its home, unless it is to be dropped in these clusters too.
+    CreateOrDrop(Box<Action>, Vec<String>),
     /// Move the homes to an older copy, which is the only one left.
     Fallback(Action),
     /// Each copy lacks something, so any command would give up data.
@@ -201,6 +203,10 @@ impl Steps {
             }
             Steps::Do(None, Some(action)) => format!("Run {action}."),
             Steps::Do(None, None) => "Wait.".to_owned(),
+            Steps::CreateOrDrop(action, holders) => format!(
+                "Run {action}. If it was dropped on purpose, drop it in `{}` instead.",
+                holders.join("` and `")
+            ),
             Steps::Fallback(action) => format!("To go on from the last whole copy, run {action}."),
             Steps::Choose => {
                 "No copy has everything: see \"Incomplete copies\" in the manual.".to_owned()
@@ -212,6 +218,7 @@ impl Steps {
             Steps::Either(start, action, other) => (Some(start), action, Some(other.words())),
             Steps::AwaitTakeover(name) | Steps::Check(name) => (Some(name), None, None),
             Steps::Fallback(action) => (None, Some(action), None),
+            Steps::CreateOrDrop(action, _) => (None, Some(*action), None),
             Steps::Choose => (None, None, None),
         };
         let command = action.as_ref().map(Action::words);

@@ -487,3 +487,22 @@ fn a_takeover_stays_lossless_after_the_return_while_its_proof_holds() {
     assert!(!claims(|_, west| west.facts.cold_starts = [("jobs".into(), Hlc(6))].into()));
     assert!(!claims(|east, _| east.facts.forced_policies = [("jobs".into(), 8)].into()));
 }
+
+#[test]
+fn a_home_whose_own_voter_abstains_asks_for_the_other_region() {
+    let [_, mut west] = replaced();
+    let (namespace, absent_voters) = ("jobs".into(), vec!["east".into(), "west".into()]);
+    west.facts.lost_leases.push(crate::api::LostLease { namespace, held_ms: None, absent_voters });
+    assert_eq!(advice(&[&west]), "Bring `east` back.");
+}
+
+#[test]
+fn a_namespace_that_its_home_lacks_may_have_been_dropped_on_purpose() {
+    let [mut east, mut west] = healthy();
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    west.map.homes[0].name = "east".into();
+    east.map.namespaces.clear();
+    let text = advice(&[&east, &west]);
+    assert!(text.starts_with("Run `flotilla namespace create jobs --cluster east"), "{text}");
+    assert!(text.ends_with("If it was dropped on purpose, drop it in `west` instead."), "{text}");
+}
