@@ -71,8 +71,13 @@ impl Staging<'_> {
     }
 
     /// The current stage. No pause has the attempt 0, so this changes nothing.
+    pub(super) async fn stage_now(&self) -> Result<Stage> {
+        self.ask(SplitRequest::Resume { staging: self.id, attempt: Epoch(0) }).await
+    }
+
+    /// The same once PD answers.
     pub(super) async fn stage(&self) -> Result<Stage> {
-        self.resume(Epoch(0)).await
+        await_pd(|| self.stage_now()).await
     }
 
     /// Ends whichever pause is running.

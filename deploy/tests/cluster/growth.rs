@@ -3,6 +3,7 @@
 mod all_clusters;
 mod clients;
 pub mod command;
+mod edge_cases;
 mod followers;
 mod from_peers;
 mod inheritance;

@@ -132,6 +132,8 @@ impl Router {
                     }
                     if self.routes.is_retired(map, group) {
                         return replies;
+                    } else if self.routes.outlasts_pause_wait(group, retry.deadline()) {
+                        break self.routes.timed_out(group);
                     }
                     Attempt::Retry(hint.or_else(|| self.any_replica(session, group)))
                 }

@@ -21,6 +21,11 @@ use flotilla_topology::api::{ClusterMap, SplitRole};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A request that a pause holds gives up this much before its deadline. Common clients resend after
+/// exactly that deadline, so a last attempt could apply a write whose copy is on its way.
+const PAUSE_MARGIN: Duration = Duration::from_secs(1);
 
 /// Whether other groups have replaced one that served this namespace. The map need not list the
 /// old group any more.
@@ -117,6 +122,17 @@ impl RoutingTable {
         session.door == ClientPort::Cluster && !self.is_paused(map, session.namespace, group)
     }
 
+    fn is_group_paused(&self, group: GroupId) -> bool {
+        self.map().is_some_and(|map| {
+            map.group(group).is_some_and(|info| self.is_paused(&map, info.namespace, group))
+        })
+    }
+
+    /// Whether a request with this deadline has waited long enough for a pause to end.
+    pub(super) fn outlasts_pause_wait(&self, group: GroupId, deadline: Instant) -> bool {
+        Instant::now() + PAUSE_MARGIN >= deadline && self.is_group_paused(group)
+    }
+
     /// The reply to a request that a group did not accept in time. Counts it as failed.
     pub(super) fn timed_out(&self, group: GroupId) -> Reply {
         crate::server::failures::count();
@@ -125,10 +141,7 @@ impl RoutingTable {
                 "TRYAGAIN not applied: a split must copy this partition again: see flotilla status",
             );
         }
-        let is_paused = self.map().is_some_and(|map| {
-            map.group(group).is_some_and(|info| self.is_paused(&map, info.namespace, group))
-        });
-        match is_paused {
+        match self.is_group_paused(group) {
             true => Reply::error(
                 "TRYAGAIN not applied: a split has paused this namespace, and only PD can end the \
                  pause: check that PD is up and that this node reaches it (see flotilla status)",

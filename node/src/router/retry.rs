@@ -66,6 +66,11 @@ impl<'c> Retry<'c> {
         self.left
     }
 
+    /// When the search for a leader ends.
+    pub(super) fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// Whether the first command that is left has waited for a large write.
     pub(super) fn was_postponed(&self) -> bool {
         self.postponed_since.is_some()

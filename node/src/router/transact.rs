@@ -62,7 +62,7 @@ impl Router {
             return check_keyless(&map, session.namespace, command);
         }
         let placed = place(&map, session, command.keys());
-let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
+        let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
         match self.routes.leader(&map, group, None) {
             // As in Redis Cluster, redirect the client before it has sent the other commands.
             Target::Node(node) if self.routes.redirects(&map, session, group) => {
@@ -83,7 +83,8 @@ let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
     ) -> Result<Vec<Watch>, Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
         keys.iter().try_for_each(|key| self.admit_key(key))?;
-        let at = place(&map, session, keys.iter()).inspect_err(|_| self.count_refused(&map, session))?;
+        let at =
+            place(&map, session, keys.iter()).inspect_err(|_| self.count_refused(&map, session))?;
         self.count_mixed_keys(&map, session.namespace, "watch", &keys);
         let ask = Ask::Watch(keys.clone());
         let limits = BatchLimits::of_request(self.deadline(), None);
@@ -115,7 +116,8 @@ let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
         for condition in &transaction.conditions {
             self.admit_key(&condition.key)?;
         }
-        let at = place_transaction(&map, session, &transaction).inspect_err(|_| self.count_refused(&map, session))?;
+        let at = place_transaction(&map, session, &transaction)
+            .inspect_err(|_| self.count_refused(&map, session))?;
         match &transaction.then[..] {
             [only] if replying.is_for_command() => self.count_mixed(&map, session, only),
             _ => self.count_mixed_transaction(&map, session.namespace, &transaction),
@@ -240,7 +242,7 @@ let (group, slot) = placed.inspect_err(|_| self.count_refused(&map, session))?;
                 }
                 Outcome::NotApplied { leader } => hint = leader,
             }
-            if Instant::now() >= deadline {
+            if Instant::now() >= deadline || self.routes.outlasts_pause_wait(group, deadline) {
                 return (self.routes.timed_out(group), None);
             }
             if let Some(refusal) = limits.deadline().and_then(Deadline::refusal) {

@@ -2,6 +2,7 @@
 //! the parents' last writes (the *drain*), and has PD swap the groups.
 
 use super::{Copier, TAILS_AT_ONCE};
+use crate::Event;
 use crate::parent::{Parent, Setback, all, step};
 use crate::staging::{Stage, await_pd};
 use flotilla_backup::Error;
@@ -72,16 +73,33 @@ impl Copier<'_> {
         attempt: Epoch,
     ) -> Result<PauseEnd, Setback> {
         let (pd, staging, began) = (&self.staging, self.staging.id, Instant::now());
+        self.shared.stop_at("paused").await;
+        await_notice(self.shared.cluster, attempt).await;
+        // Only PD can thaw a parent, so none freezes unless PD still answers.
+        let answer = pd.stage_now().await;
+        if answer != Ok(Stage::Pausing(attempt)) {
+            let why = match answer {
+                Ok(_) => "PD ended it before any group froze",
+                Err(_) => {
+                    (self.notify)(Event::Delayed("waiting for PD, while the old groups serve"));
+                    "PD did not answer"
+                }
+            };
+            return match pd.resume(attempt).await? {
+                Stage::Swapped | Stage::Dropped => Err(Setback::Superseded),
+                Stage::Copying | Stage::Pausing(_) => Ok(PauseEnd::Resumed(why.to_owned())),
+            };
+        }
         let mut done = self.prepare_swap(parents, attempt).await;
         if done.is_ok() {
-            match await_pd(|| pd.ask(SplitRequest::Swap { staging, attempt })).await {
+            match self.ask_while_frozen(SplitRequest::Swap { staging, attempt }).await {
                 Ok(Stage::Swapped) => return Ok(PauseEnd::Swapped { began }),
                 Ok(_) => {}
                 Err(error @ Error::Unreachable(_)) => return Err(error.into()),
                 Err(error) => done = Err(error.into()),
             }
         }
-        match (pd.resume(attempt).await?, done) {
+        match (self.ask_while_frozen(SplitRequest::Resume { staging, attempt }).await?, done) {
             (Stage::Swapped, _) => Ok(PauseEnd::Swapped { began }),
             (Stage::Dropped, _) => Err(Setback::Superseded),
             // If another run has the children, the next round shows that.
@@ -96,14 +114,28 @@ impl Copier<'_> {
         }
     }
 
+    /// Sends a request that ends the pause, and says what is at stake if PD does not answer.
+    async fn ask_while_frozen(&self, request: SplitRequest) -> Result<Stage, Error> {
+        let (pd, name) = (&self.staging, self.staging.name);
+        let stake = format!("`{name}` serves nothing until a PD is back to end the pause");
+        match pd.ask(request).await {
+            Err(Error::Unreachable(why)) => {
+                (self.notify)(Event::Delayed(&format!("{stake}: {why}")))
+            }
+            answer => return answer,
+        }
+        await_pd(|| pd.ask(request)).await.map_err(|error| match error {
+            Error::Unreachable(why) => Error::Unreachable(format!("{stake}: {why}")),
+            other => other,
+        })
+    }
+
     async fn prepare_swap(
         &self,
         parents: &mut [Parent<'_>],
         attempt: Epoch,
     ) -> Result<(), Setback> {
         let (shared, count) = (self.shared, parents.len());
-        shared.stop_at("paused").await;
-        await_notice(shared.cluster, attempt).await;
         all(count, parents.iter_mut().map(|it| it.freeze(attempt))).await?;
         shared.stop_at("frozen").await;
         let synced = Vec::from_iter(parents.iter().filter_map(|it| it.last_timestamp()));

@@ -1,0 +1,41 @@
+//! A split without its PD, of skewed keys, and of a namespace that is over its size limit.
+
+use super::command::{Diagnosis, Splitting};
+use crate::harness::{Demo, Redis, light, send, words};
+use std::time::Duration;
+
+const ONE_NODE: &str = "--datacenters east --nodes 1 --partitions 1";
+/// redis-py resends a command after this time.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[test]
+fn the_loss_of_pd_stops_writes_only_after_the_freeze_and_then_before_a_client_resends() {
+    let _machine = light();
+    let demo = Demo::start(&words(ONE_NODE));
+    let diagnosis = Diagnosis(&demo);
+    demo.restart_with_rtt("east-n1", 500);
+    let mut redis = Redis::with_timeout(&demo.address("east", 0, "resp"), CLIENT_TIMEOUT);
+    redis.becomes(&["SET", "n", "0"], "OK");
+
+    let mut command = Splitting::start(&demo, 2, Some("paused"));
+    demo.ctl(&["kill", "east-pd"]);
+    command.resume();
+    command.says("waiting for PD, while the old groups serve");
+    assert_eq!(send(&mut redis, "INCR n"), "1");
+    demo.ctl(&["restart", "east-pd"]);
+    command.finish();
+
+    let mut command = Splitting::start(&demo, 4, Some("frozen"));
+    demo.ctl(&["kill", "east-pd"]);
+    command.resume();
+    for request in [&["INCR", "n"][..], &["EVAL", "return redis.call('incr', KEYS[1])", "1", "n"]] {
+        let refusal = redis.try_call(request).unwrap_err();
+        assert!(refusal.starts_with("TRYAGAIN") && refusal.contains("only PD"), "{refusal}");
+    }
+    command.says("serves nothing until a PD is back");
+    demo.ctl(&["restart", "east-pd"]);
+    command.finish();
+    assert_eq!(send(&mut redis, "INCR n"), "2");
+    drop(diagnosis);
+    demo.stop();
+}
