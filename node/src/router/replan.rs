@@ -13,7 +13,7 @@ use crate::router::exec::try_again;
 use crate::router::scatter::Plan;
 use crate::router::transact::no_map;
 use crate::router::{Router, RoutingTable};
-use crate::server::{BatchLimits, ClientPort, SessionView};
+use crate::server::{BatchLimits, ClientPort, SessionView, space_of};
 use flotilla_group::messages::split::SplitGate;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
@@ -41,6 +41,16 @@ pub(super) fn retired() -> Reply {
 impl RoutingTable {
     fn map_after(&self, planned: &ClusterMap) -> Option<Arc<ClusterMap>> {
         self.map().filter(|map| !std::ptr::eq(Arc::as_ptr(map), planned))
+    }
+
+    /// Disconnects the subscribers of the namespaces that `next` has split, because a retired
+    /// group's last messages may be unread. Whoever subscribes once that map is visible has missed
+    /// nothing.
+    pub(super) fn close_subscribers_before_swap(&self, next: &ClusterMap) {
+        let Some(current) = self.map() else { return };
+        for info in current.served_namespaces().filter(|info| next.has_split_since(info)) {
+            self.hub.space(space_of(info)).close_subscribers();
+        }
     }
 
     /// Whether a split has retired a group that serves in the `planned` map.

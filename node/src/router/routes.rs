@@ -171,6 +171,7 @@ impl RoutingTable {
 
     /// Installs a newer map.
     pub fn set_map(&self, map: Arc<ClusterMap>) {
+        self.close_subscribers_before_swap(&map);
         let mut before = None;
         self.update_policies(|_| {
             self.policies.anticipate(&map);

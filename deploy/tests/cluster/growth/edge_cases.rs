@@ -1,7 +1,7 @@
 //! A split without its PD, of skewed keys, and of a namespace that is over its size limit.
 
 use super::command::{Diagnosis, Splitting};
-use crate::harness::{Demo, Redis, light, send, words};
+use crate::harness::{Connection, Demo, Redis, light, send, words};
 use std::time::Duration;
 
 const ONE_NODE: &str = "--datacenters east --nodes 1 --partitions 1";
@@ -36,6 +36,27 @@ fn the_loss_of_pd_stops_writes_only_after_the_freeze_and_then_before_a_client_re
     demo.ctl(&["restart", "east-pd"]);
     command.finish();
     assert_eq!(send(&mut redis, "INCR n"), "2");
+    drop(diagnosis);
+    demo.stop();
+}
+
+#[test]
+fn only_the_subscribers_from_before_a_swap_are_disconnected() {
+    let _machine = light();
+    let demo = Demo::start(&words(ONE_NODE));
+    let (diagnosis, address) = (Diagnosis(&demo), demo.address("east", 0, "resp"));
+    let mut redis = demo.redis("east", 0);
+    redis.becomes(&["SET", "k", "v"], "OK");
+    let mut subscriber = Connection::subscribed(&address, "SUBSCRIBE news");
+    for partitions in [2, 4, 8] {
+        let mut command = Splitting::start(&demo, partitions, None);
+        assert!(command.run_to_end().0.success());
+        let mut earlier = subscriber;
+        subscriber = Connection::subscribed(&address, "SUBSCRIBE news");
+        assert_eq!(earlier.frame(), "(closed)");
+        redis.call(&["PUBLISH", "news", "hello"]);
+        assert_eq!(subscriber.frame(), "message news hello");
+    }
     drop(diagnosis);
     demo.stop();
 }

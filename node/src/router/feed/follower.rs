@@ -183,14 +183,8 @@ impl Follower {
         if self.positions.set_groups(&groups, now) {
             self.space.invalidate(None);
         }
-        let is_split = self.map.as_ref().is_some_and(|before| {
-            before
-                .namespaces
-                .iter()
-                .any(|it| namespaces.contains(&it.id) && map.has_split_since(it))
-        });
-        // A retired group's last messages may be unread, and a dropped namespace gets no more.
-        if is_split || self.positions.is_empty() {
+        // A dropped namespace gets no more messages.
+        if self.positions.is_empty() {
             self.space.close_subscribers();
         }
         let nodes: BTreeSet<&String> =
