@@ -293,10 +293,13 @@ impl RoutingTable {
     /// `None` if the map or the group is not here, or the store is too busy.
     async fn try_backup(&self, call: Call) -> io::Result<Option<Answer>> {
         let backups = &self.backups;
-        if backpressure::may_wait(&call)
-            && !backpressure::await_low_pressure(backups.store(|stores| &stores.engine)?).await?
-        {
-            return Ok(None);
+        if backpressure::may_wait(&call) {
+            if let Some(reason) = self.copy_lacks_space(&call) {
+                return Ok(Some(Answer::Refused(reason)));
+            }
+            if !backpressure::await_low_pressure(backups.store(|stores| &stores.engine)?).await? {
+                return Ok(None);
+            }
         }
         Ok(Some(match call {
             Call::Map => {

@@ -242,3 +242,29 @@ async fn a_node_confirms_a_pause_only_once_it_has_a_map_of_that_epoch() {
         assert_eq!(awaited.as_mut().now_or_never().is_some(), confirms, "at epoch {epoch}");
     }
 }
+
+#[tokio::test]
+async fn a_copy_stops_above_the_reserve_but_a_refill_does_not() {
+    use flotilla_group::messages::backup::{Answer, Call, Step};
+    use flotilla_group::messages::split::{CopyCheckpoint, SplitStep};
+    use flotilla_topology::api::ReplicaInfo;
+    for (phase, is_scarce, stops) in [
+        (SplitPhase::Copying, false, false),
+        (SplitPhase::Copying, true, true),
+        (SplitPhase::Swapped, true, false),
+    ] {
+        let mut map = splitting(phase);
+        let child = map.groups.iter_mut().find(|it| it.id != PARENT).unwrap();
+        child.replicas = vec![ReplicaInfo { id: Default::default(), node: "n9".into() }];
+        let (group, routes) = (child.id, router_at(map).routes.clone());
+        routes.update_disks(|disks| {
+            disks.others.entry("n9".into()).or_default().is_scarce = is_scarce
+        });
+        let checkpoint =
+            CopyCheckpoint { log: Default::default(), next_row: Some("k".into()), bytes: 0 };
+        let step = Step::Split(SplitStep::Load { run: 1, batch: 1, ops: vec![], checkpoint });
+        let answer = routes.serve_backup(Call::Step { group, step }).await;
+        let is_stopped = matches!(&answer, Answer::Refused(why) if why.contains("`n9` is close"));
+        assert_eq!(is_stopped, stops, "{answer:?}");
+    }
+}

@@ -1,6 +1,8 @@
 //! Holds back the copy of a split while the store is behind. All groups of a node share one write
-//! throttle, so a copy that drove its rate down would leave none of it to clients.
+//! throttle, so a copy that drove its rate down would leave none of it to clients. For the same
+//! reason a copy stops while a disk is close to its reserve, and not only below it.
 
+use crate::router::RoutingTable;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::throttle::Writes;
 use flotilla_group::messages::backup::{Call, Step};
@@ -23,6 +25,26 @@ pub(super) fn may_wait(call: &Call) -> bool {
         Call::Step { step: Step::Split(SplitStep::Load { checkpoint, .. }), .. }
             if checkpoint.next_row.is_some()
     )
+}
+
+impl RoutingTable {
+    /// Refuses such a request if a node of the child is short of space. A refill goes on, because
+    /// its slots serve nothing without it.
+    pub(super) fn copy_lacks_space(&self, call: &Call) -> Option<String> {
+        let Call::Step { group, .. } = call else { return None };
+        let (map, disks) = (self.map()?, self.disks());
+        let child = map.group(*group)?;
+        map.namespace(child.namespace).filter(|it| it.is_staging())?;
+        let is_scarce = |node: &&String| match **node == self.node {
+            true => disks.own.is_scarce,
+            false => disks.others.get(*node).is_some_and(|it| it.is_scarce && !it.is_silent),
+        };
+        let node = child.replicas.iter().map(|it| &it.node).find(is_scarce)?;
+        Some(format!(
+            "the disk of node `{node}` is close to its reserve, and the rest is left to clients: \
+             free space there first"
+        ))
+    }
 }
 
 /// Waits until the pressure is low. Returns false if it stays high.
