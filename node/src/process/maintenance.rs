@@ -28,7 +28,7 @@ use flotilla_group::replica::Group;
 use flotilla_raft::Lags;
 use flotilla_topology::api::BacklogBudget;
 use flotilla_topology::ids::GroupId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -69,6 +69,7 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
         let mut group_metrics = GroupMetrics::default();
         let mut shrunk = Instant::now();
         let mut mass_deletes = MassDeletes::default();
+        let mut children = BTreeSet::new();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -79,6 +80,7 @@ pub fn start(config: &Config, keeper: Arc<GroupKeeper>, stop: CancellationToken)
             let groups = keeper.routes.groups();
             let over_limit = groups.iter().filter(|group| group.policy.get().over_size_limit);
             keeper.engine.set_over_size_limit(over_limit.map(|group| group.applied().tablet));
+            flush_children_over_limit(&keeper, &groups, &mut children).await;
             disk.look(&keeper.engine);
             let now = Instant::now();
             group_metrics.sample(&keeper, &groups, now);
@@ -330,6 +332,24 @@ fn purge_upto(
 fn lacked_from(lags: Lags, last: u64, lag_max: u64) -> u64 {
     let log = lags.log.map(|index| index.max(lag_max));
     [log, lags.snapshot].into_iter().flatten().fold(last, u64::min)
+}
+
+/// Only files count as a group's size, so the limit would lift while the new groups of a split have
+/// rows in memory. `children` keeps the groups that were staged at the last call.
+async fn flush_children_over_limit(
+    keeper: &GroupKeeper,
+    groups: &[Arc<Group>],
+    children: &mut BTreeSet<GroupId>,
+) {
+    let staged = groups.iter().filter(|it| it.is_staged()).map(|it| it.context.group);
+    let before = std::mem::replace(children, staged.collect());
+    let has_opened = |id| before.contains(&id) && !children.contains(&id);
+    if groups.iter().any(|it| has_opened(it.context.group) && it.policy.get().over_size_limit) {
+        let engine = keeper.engine.clone();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || engine.flush()).await {
+            tracing::warn!(%error, "flush failed: a size limit may lift after a split");
+        }
+    }
 }
 
 /// Purges each log up to the given index. The applied state must be durable up to there, so one

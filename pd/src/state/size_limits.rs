@@ -22,7 +22,7 @@ const CHANGES_PER_STEP: usize = 8;
 /// The sum of the reported sizes of a namespace's groups.
 struct Measured {
     bytes: u64,
-    /// Every group has a size.
+    /// Every group has a size, and none has just replaced its parent.
     is_complete: bool,
 }
 
@@ -111,7 +111,8 @@ impl State {
         let is_awaited = |node: &String| {
             self.live.shown.nodes.contains(node) && !self.live.loads.contains_key(node)
         };
-        let mut measured = Measured { bytes: 0, is_complete: true };
+        let mut measured =
+            Measured { bytes: 0, is_complete: !self.has_new_children(record.info.id) };
         for group in self.groups_of_record(record) {
             if group.replicas.iter().any(|replica| is_awaited(&replica.node)) {
                 return None;

@@ -1,5 +1,5 @@
 //! Bridges the moment after a swap in which the children have not reported yet, so that the status
-//! shows neither a broken link nor a copy without a safe time.
+//! shows neither a broken link nor a copy without a safe time, and a size limit does not lift.
 
 use crate::state::State;
 use flotilla_topology::api::{LinkState, LinkStatus, SafeTime};
@@ -8,6 +8,9 @@ use std::sync::Arc;
 
 /// The time for children to open, for their streams to connect, and for both to be reported.
 const FIRST_REPORTS_MS: u64 = 4_000;
+
+/// The time for nodes to flush the children, and to measure and report their sizes.
+const FIRST_SIZES_MS: u64 = 20_000;
 
 /// The last swap of a namespace under this PD leader.
 #[derive(Debug)]
@@ -31,6 +34,12 @@ impl State {
         let swap = self.live.swaps.get(&group.namespace)?;
         let is_recent = self.live.now_ms - swap.at_ms < FIRST_REPORTS_MS;
         (is_recent && !self.is_unfilled(child) && !self.may_lose_rows(group)).then_some(&**swap)
+    }
+
+    /// Whether the reported sizes of a namespace's groups may lack rows that a split has copied.
+    pub(in crate::state) fn has_new_children(&self, target: NamespaceId) -> bool {
+        let swap = self.live.swaps.get(&target);
+        swap.is_some_and(|it| self.live.now_ms - it.at_ms < FIRST_SIZES_MS)
     }
 
     /// The safe times that stand in for those which a new child has yet to report.

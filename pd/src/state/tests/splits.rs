@@ -402,3 +402,17 @@ fn a_gap_fails_only_the_split_that_has_met_it() {
         assert_eq!(world.state.map().split_of(JOBS).is_some(), remains);
     }
 }
+
+#[test]
+fn an_exceeded_size_limit_outlasts_the_first_reports_of_the_children() {
+    let mut world = copying();
+    let max_size = MaxSize::Bytes(100 * MIB);
+    world.input(Input::SizeLimit { name: "jobs".into(), max_size, dry_run: false });
+    let attempt = pause(&mut world);
+    assert!(swap(&mut world, attempt));
+    for second in 1..=25 {
+        world.now_ms += 1_000;
+        report(&mut world, |_, _| {});
+        assert_eq!(world.state.map().is_over_size_limit(JOBS), second < 20, "after {second} s");
+    }
+}
