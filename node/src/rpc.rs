@@ -429,6 +429,15 @@ impl NodeService {
         }))
     }
 
+    fn child_sizes(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = serde_json::from_slice(payload).map_err(|e| bad_payload(&e))?;
+        let routes = self.routes.clone();
+        Ok(Box::pin(async move {
+            let sizes = routes.child_sizes(request).await.map_err(|e| unreadable(&e))?;
+            Ok(serde_json::json!(sizes).to_string().into())
+        }))
+    }
+
     fn census(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let group = census::decode_request(payload).map_err(|e| bad_payload(&e))?;
         let group = self.group(group)?;

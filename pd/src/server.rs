@@ -177,7 +177,7 @@ async fn answer(
             Input::SizeLimit { name, max_size, dry_run }
         }
         PdRequest::ConfigureNamespace { name, dry_run, .. } if let Some(request) = call.split => {
-            Input::Split { name, request, dry_run }
+            Input::Split { name, request, child_sizes: call.child_sizes, dry_run }
         }
         PdRequest::ConfigureNamespace { name, dry_run, .. } if call.end_loading => {
             Input::NewCopy(NewCopyInput::EndLoading { name, dry_run })

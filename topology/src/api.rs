@@ -63,6 +63,8 @@ pub use recovery::{
 };
 pub use safe_time::{GroupSafeTime, SafeTime};
 pub use size_limits::{MaxSize, NamespaceSize, SizeLimit};
+#[doc(hidden)]
+pub use splits::ChildSizesRequest;
 pub use splits::{SplitOrder, SplitProgress, SplitReport, SplitRequest, SplitRole};
 pub use status::{Facts, FailoverPolicy, LosslessTakeover, LostLease, Spared, Status};
 pub use storage::{DirectoryVersion, StorageReport, StorageVerdict};

@@ -110,6 +110,7 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::DIGEST => (Only(&[Syncer, Pd, Client]), Spawned(|node, it| node.digest(it.payload))),
         kinds::CENSUS => (Only(&[Syncer, Pd, Client]), Spawned(|node, it| node.census(it.payload))),
         kinds::COPY_USE => (Only(&[Pd, Client]), Spawned(|node, it| node.copy_use(it.payload))),
+        kinds::CHILD_SIZES => (Only(&[Client]), Spawned(|node, it| node.child_sizes(it.payload))),
         kinds::BACKUP => (Only(&[Client]), Spawned(|node, it| node.backup(it.payload))),
         _ => return None,
     })
@@ -179,7 +180,7 @@ mod tests {
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));
-        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 47, 120]);
+        assert_eq!(allowed(Role::Client, false), [34, 36, 37, 39, 41, 45, 47, 48, 120]);
         assert_eq!(allowed(Role::Pd, false), [34, 37, 47]);
         assert_eq!(allowed(Role::Pd, true), [34, 36, 37, 39, 41, 45, 47]);
         assert_eq!(refusal(Role::Node, kinds::FULL_STATE, true), Some(REFUSED_ROLE));

@@ -101,7 +101,8 @@ pub(super) struct Live {
     pub definitions: Arc<super::definitions::Findings>,
     /// What each namespace that loads from its peers waits for.
     pub new_copy_waits: Arc<BTreeMap<flotilla_topology::ids::NamespaceId, String>>,
-    /// What the peers' PDs have said about their databases, before this cluster has created its own.
+    /// What the peers' PDs have said about their databases, before this cluster has created its
+    /// own.
     pub peer_databases: Option<Arc<super::PeerDatabases>>,
     /// When PD loaded its state.
     pub began_ms: u64,
@@ -135,6 +136,8 @@ pub(super) struct Live {
     pub splits: BTreeMap<flotilla_topology::ids::NamespaceId, super::splits::SplitActivity>,
     /// What the peers' PDs say about the namespaces that are being split.
     pub peer_copies: Arc<super::PeerCopies>,
+    /// By the namespace to split, the sizes of its children that a command has last measured.
+    pub child_sizes: BTreeMap<flotilla_topology::ids::NamespaceId, Arc<[u64]>>,
     /// The last swap of each namespace that this PD leader has split.
     pub swaps: BTreeMap<flotilla_topology::ids::NamespaceId, Arc<super::splits::RecentSwap>>,
     /// Since when each home namespace has been opening or closing.
@@ -233,7 +236,8 @@ impl Live {
 
     /// Marks members as down that have been silent for too long.
     pub fn notice_silence(&mut self) {
-        self.refused_syncers.retain(|_, (refused_ms, _)| self.now_ms < *refused_ms + AHEAD_SHOWN_MS);
+        self.refused_syncers
+            .retain(|_, (refused_ms, _)| self.now_ms < *refused_ms + AHEAD_SHOWN_MS);
         let (mut gone_nodes, mut gone_syncers) = (Vec::new(), Vec::new());
         let now_ms = self.now_ms;
         let silent = |heard_ms: u64, max_ms| now_ms.saturating_sub(heard_ms) > max_ms;

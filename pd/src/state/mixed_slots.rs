@@ -90,7 +90,9 @@ impl State {
     pub(super) fn refused_mixed_slots(&self) -> BTreeMap<String, u64> {
         let reports = self.live.nodes.keys().filter_map(|node| self.mixed_slots_of(node));
         let mut sums = BTreeMap::<String, u64>::new();
-        for count in reports.flat_map(|it| &it.counts).filter(|it| it.command == MixedSlots::REFUSED) {
+        for count in
+            reports.flat_map(|it| &it.counts).filter(|it| it.command == MixedSlots::REFUSED)
+        {
             if let Some(info) = self.map.namespace(count.namespace) {
                 let sum = sums.entry(info.spec.name.clone()).or_default();
                 *sum = sum.saturating_add(count.requests);

@@ -204,7 +204,12 @@ pub enum Input {
     /// An operator sets or removes the size limit of a namespace.
     SizeLimit { name: String, max_size: flotilla_topology::api::MaxSize, dry_run: bool },
     /// An operator's command takes a step in the split of a namespace.
-    Split { name: String, request: flotilla_topology::api::SplitRequest, dry_run: bool },
+    Split {
+        name: String,
+        request: flotilla_topology::api::SplitRequest,
+        child_sizes: Vec<u64>,
+        dry_run: bool,
+    },
     /// What the peers' PDs say about the namespaces that are being split.
     PeerCopies(PeerCopies),
     /// About the namespaces that load from their peers.
@@ -376,7 +381,8 @@ impl State {
             Input::SizeLimit { name, max_size, dry_run } => {
                 next.set_size_limit(&name, max_size, dry_run).map(Some)
             }
-            Input::Split { name, request, dry_run } => {
+            Input::Split { name, request, child_sizes, dry_run } => {
+                next.note_child_sizes(&name, child_sizes);
                 next.split_request(&name, request, dry_run).map(Some)
             }
             Input::PeerCopies(copies) => {

@@ -421,6 +421,7 @@ impl State {
     pub(super) fn remove_namespace(&mut self, id: NamespaceId) {
         self.live.splits.remove(&id);
         self.live.swaps.remove(&id);
+        self.live.child_sizes.remove(&id);
         let durable = self.durable_mut();
         durable.schedule.spoiled_splits.remove(&id);
         durable.namespaces.remove(&id);

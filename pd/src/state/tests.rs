@@ -78,7 +78,7 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             routing: Default::default(),
             expiration: Default::default(),
             from_peers: false,
-asks_peers: false,
+            asks_peers: false,
         },
         // Tests that are not about moves keep their spare nodes empty.
         schedule: ScheduleSettings {

@@ -38,6 +38,10 @@ pub struct Call<R = PdRequest> {
     /// A step of a split, sent like `max_size`. Needs format level 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub split: Option<super::SplitRequest>,
+    /// With a request that plans a split, the size that each child would have now, by slot.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub child_sizes: Vec<u64>,
     /// Lets a new copy serve before its peers have filled it. Sent like `max_size`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub end_loading: bool,
@@ -69,6 +73,7 @@ impl<R> Call<R> {
             end_loading: false,
             copy_step: None,
             split: None,
+            child_sizes: Vec::new(),
             reached_caps: BTreeMap::new(),
             base,
         }

@@ -196,6 +196,14 @@ impl ClusterMap {
     }
 }
 
+/// Asks a replica of a parent how a split of its namespace into `partitions` would divide its data.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChildSizesRequest {
+    pub parent: GroupId,
+    pub partitions: u32,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

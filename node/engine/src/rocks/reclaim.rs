@@ -268,6 +268,12 @@ impl Engine {
         self.size_of(&(start..end))
     }
 
+    /// The same within a range of row keys.
+    #[doc(hidden)]
+    pub fn bytes_of_rows(&self, tablet: TabletId, rows: &Range<bytes::Bytes>) -> u64 {
+        self.size_of(&(tablet.key(&rows.start)..tablet.key(&rows.end)))
+    }
+
     pub(super) fn load_ledger(&self) -> Result<(), EngineError> {
         let stored = self.db.get_cf(self.meta(), LEDGER)?.unwrap_or_default();
         let mut accounts = self.reclaimer.accounts.lock();

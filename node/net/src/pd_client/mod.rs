@@ -15,9 +15,9 @@ use crate::transport::{Class, Client, Expect, RpcError, kinds};
 use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::{checked_json, files};
-use flotilla_topology::api::{CopyStep, 
-    Call, ClusterMap, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse, Response,
-    SplitRequest,
+use flotilla_topology::api::{
+    Call, ClusterMap, CopyStep, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse,
+    Response, SplitRequest,
 };
 use flotilla_topology::ids::{Epoch, GroupId, Role};
 use parking_lot::Mutex;
@@ -231,7 +231,20 @@ impl PdClient {
         request: SplitRequest,
         dry_run: bool,
     ) -> Result<PdResponse, PdError> {
-        match self.core.call(&carrier(name, dry_run), Attached::Split(request)).await?.answer {
+        self.split_with_sizes(name, request, &[], dry_run).await
+    }
+
+    /// The same with [`Call::child_sizes`].
+    #[doc(hidden)]
+    pub async fn split_with_sizes(
+        &self,
+        name: &str,
+        request: SplitRequest,
+        child_sizes: &[u64],
+        dry_run: bool,
+    ) -> Result<PdResponse, PdError> {
+        let attached = Attached::Split(request, child_sizes);
+        match self.core.call(&carrier(name, dry_run), attached).await?.answer {
             // An earlier release ignores the split, and answers the request that carries it.
             PdResponse::LinkPlan { .. } => Err(PdError::Refused(
                 "a split needs format level 5: upgrade every member of this cluster first (see \
@@ -313,9 +326,9 @@ enum Try {
 
 /// A request that travels beside a [`PdRequest`], which cannot get more variants.
 #[derive(Clone, Copy)]
-enum Attached {
+enum Attached<'a> {
     Nothing,
-    Split(SplitRequest),
+    Split(SplitRequest, &'a [u64]),
     EndLoading,
     Copy(CopyStep),
 }
@@ -330,7 +343,7 @@ impl Core {
         self.map.borrow().as_ref().map_or(Epoch(0), |map| map.epoch)
     }
 
-    async fn call(&self, request: &PdRequest, attached: Attached) -> Result<Response, PdError> {
+    async fn call(&self, request: &PdRequest, attached: Attached<'_>) -> Result<Response, PdError> {
         let (class, try_deadline, deadline) = match request {
             PdRequest::WatchMap { .. } | PdRequest::WatchAssignments { .. } => {
                 (Class::Bulk, WATCH_DEADLINE, WATCH_DEADLINE)
@@ -346,7 +359,9 @@ impl Core {
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
         match attached {
             Attached::Nothing => {}
-            Attached::Split(request) => call.split = Some(request),
+            Attached::Split(request, sizes) => {
+                (call.split, call.child_sizes) = (Some(request), sizes.to_vec())
+            }
             Attached::EndLoading => call.end_loading = true,
             Attached::Copy(step) => call.copy_step = Some(step),
         }

@@ -82,6 +82,10 @@ pub const LINK_SUCCESSION: u16 = 46;
 /// Ask a replica whether its group has stored anything, in JSON. Needs format level 6.
 pub const COPY_USE: u16 = 47;
 
+/// Ask a replica for the sizes of the groups that a split would make of it, in JSON. Releases
+/// before 0.6.0 refuse it.
+pub const CHILD_SIZES: u16 = 48;
+
 /// Ask a node's script cache.
 pub const SCRIPTS: u16 = 55;
 

@@ -5,6 +5,7 @@
 //! certificates only. A standalone node has no such port, and serves them as Redis commands.
 
 mod backpressure;
+mod child_sizes;
 mod copy_use;
 mod unfinished;
 

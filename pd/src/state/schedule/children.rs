@@ -1,10 +1,10 @@
-//! Places the new groups of a split, the *children*, by their expected sizes: each counts as an
-//! equal share of its parent. The parents take disk space, but have no weight in the balance,
-//! because they are deleted afterwards.
+//! Places the new groups of a split, the *children*, by their expected sizes: each counts as the
+//! share of its parent that the command has measured, or else as an equal one. The parents take
+//! disk space, but have no weight in the balance, because they are deleted afterwards.
 
-use crate::state::State;
 use crate::state::durable::GroupRecord;
 use crate::state::namespaces::Placed;
+use crate::state::{PARTITIONS_MAX, State};
 use flotilla_topology::api::{NamespaceInfo, OperationKind};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::placement::{
@@ -33,9 +33,10 @@ impl State {
             let Some(load) = self.group_load(parent) else {
                 return Err(format!("the size of group {} is unknown: start its nodes", parent.id));
             };
-            // With a size of 0, a child would fit on a disk whose space is unknown.
-            let size = Measure::new((load.bytes / u64::from(each)).max(1), 0);
             for _ in 0..each {
+                let bytes = self.child_bytes(target, partitions, placed.len(), load.bytes);
+                // With a size of 0, a child would fit on a disk whose space is unknown.
+                let size = Measure::new(bytes.max(1), 0);
                 let (nodes, former) = (Vec::new(), Vec::new());
                 let mut child =
                     Members { namespace: target.id, nodes, former, leader: "", placement };
@@ -93,8 +94,45 @@ impl State {
         let split = staging.info.options.split.filter(|it| it.phase != SplitPhase::Swapped)?;
         let target = self.durable.namespaces.get(&split.target)?;
         let each = staging.info.spec.partitions.checked_div(target.info.spec.partitions)?;
-        let index = (group.id.0 - staging.first_group.0).checked_div(each)?;
-        let parent = self.durable.groups.get(&GroupId(target.first_group.0 + index))?;
-        Some(self.group_size(parent).value() / u64::from(each))
+        let index = group.id.0 - staging.first_group.0;
+        let parent = GroupId(target.first_group.0 + index.checked_div(each)?);
+        let bytes = self.group_size(self.durable.groups.get(&parent)?).value();
+        Some(self.child_bytes(&target.info, staging.info.spec.partitions, index as usize, bytes))
+    }
+
+    /// Keeps the sizes that came with a request, unless there are none.
+    pub(in crate::state) fn note_child_sizes(&mut self, name: &str, sizes: Vec<u64>) {
+        if let Some(target) = self.map.namespace_named(name)
+            && (1..=PARTITIONS_MAX as usize).contains(&sizes.len())
+        {
+            self.live.child_sizes.insert(target.id, sizes.into());
+        }
+    }
+
+    /// The measured sizes of the children, if they are for this many.
+    pub(in crate::state) fn measured_children(
+        &self,
+        target: &NamespaceInfo,
+        partitions: u32,
+    ) -> Option<&[u64]> {
+        let sizes = self.live.child_sizes.get(&target.id)?;
+        (sizes.len() == partitions as usize).then_some(sizes)
+    }
+
+    /// The part of its parent's bytes that the child with this index gets.
+    fn child_bytes(
+        &self,
+        target: &NamespaceInfo,
+        partitions: u32,
+        index: usize,
+        parent_bytes: u64,
+    ) -> u64 {
+        let each = (partitions / target.spec.partitions) as usize;
+        let measured = self.measured_children(target, partitions).and_then(|sizes| {
+            let siblings = sizes.chunks(each).nth(index / each)?;
+            let sum = siblings.iter().map(|it| u128::from(*it)).sum();
+            (u128::from(parent_bytes) * u128::from(sizes[index])).checked_div(sum)
+        });
+        measured.map_or(parent_bytes / each as u64, |bytes| bytes as u64)
     }
 }

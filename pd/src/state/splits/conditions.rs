@@ -81,8 +81,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses the first swap in any cluster, if requests fail that colocation would let work. After
-    /// that swap, colocation cannot return.
+    /// Refuses the first swap in any cluster, if requests fail that colocation would let work.
+    /// After that swap, colocation cannot return.
     pub(super) fn check_no_refused_requests(
         &self,
         staging: NamespaceId,
@@ -206,7 +206,9 @@ impl State {
                 "the PD of `{name}` does not say whether the namespace is colocated there: start \
                  it, or add its `pd` addresses to the topology file and restart this PD"
             )),
-            PeerCopy::Ready | PeerCopy::Partitioned | PeerCopy::Refusing(_) | PeerCopy::Unknown => None,
+            PeerCopy::Ready | PeerCopy::Partitioned | PeerCopy::Refusing(_) | PeerCopy::Unknown => {
+                None
+            }
         }
     }
 }

@@ -14,6 +14,10 @@ use std::collections::BTreeMap;
 const SWAP_BYTES_MAX: usize = 1_200 << 10;
 /// The most that an assignment to a syncer adds to the record of a child.
 const ASSIGNMENT_BYTES_MAX: usize = 160;
+/// The plan warns of a child that gets this much of its parent...
+const SKEW_PERCENT: u64 = 80;
+/// ...unless it is too small for the estimate to mean anything.
+const SKEW_BYTES_MIN: u64 = 1 << 20;
 
 impl State {
     pub(super) fn start_split(
@@ -147,6 +151,31 @@ impl State {
         Ok(staging)
     }
 
+    /// Warns of the largest child that gets most of its parent's data.
+    fn skew_line(&self, target: &NamespaceInfo, staging: NamespaceId) -> Option<String> {
+        let partitions = self.info_of(staging).spec.partitions;
+        if self.measured_children(target, partitions).is_none() {
+            return Some(
+                "these sizes assume evenly spread keys: the nodes have not measured them"
+                    .to_owned(),
+            );
+        }
+        let sizes =
+            self.groups_in(staging).map(|it| (self.final_child_bytes(it).unwrap_or(0), it.slots));
+        let sizes = Vec::from_iter(sizes);
+        let families = sizes.chunks((partitions / target.spec.partitions) as usize);
+        let skewed = families.filter_map(|children| {
+            let (bytes, slots) = *children.iter().max_by_key(|(bytes, _)| *bytes)?;
+            let percent = bytes.checked_div(children.iter().map(|it| it.0).sum::<u64>() / 100)?;
+            (bytes >= SKEW_BYTES_MIN && percent >= SKEW_PERCENT).then_some((bytes, percent, slots))
+        });
+        let (_, percent, slots) = skewed.max_by_key(|(bytes, ..)| *bytes)?;
+        Some(format!(
+            "warning: the new group for slots {slots} gets {percent} % of its old group's data, so \
+             little is gained: a split cannot divide one key, hash tag or routing prefix"
+        ))
+    }
+
     fn what_split_means(&self, target: &NamespaceInfo, staging: NamespaceId) -> Vec<String> {
         let mut lines = vec![format!(
             "namespace `{}` goes from {} to {} partitions: it serves while its data is copied, \
@@ -168,6 +197,7 @@ impl State {
             let replicas = if count == 1 { "replica" } else { "replicas" };
             format!("node `{node}` gets {count} {replicas}, with about {}", format_size(bytes))
         }));
+        lines.extend(self.skew_line(target, staging));
         if target.spec.partitions == 1 {
             lines.push("afterwards, keys that are used together must be in one slot".to_owned());
         }

@@ -107,7 +107,8 @@ fn a_new_store_does_not_wait_long_for_its_peers() {
 fn a_copy_is_replaced_only_under_the_map_that_has_closed_it() {
     let mut world = east();
     let change = |world: &mut World, step| {
-        let answer = world.input(Input::NewCopy(NewCopyInput::Step { name: "default".into(), step }));
+        let answer =
+            world.input(Input::NewCopy(NewCopyInput::Step { name: "default".into(), step }));
         answer == Some(PdResponse::Done)
     };
     let replace = |world: &World| {

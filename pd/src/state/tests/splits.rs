@@ -61,7 +61,9 @@ fn report(world: &mut World, change: impl Fn(&mut NodeLoad, &mut NodeReport)) {
 }
 
 fn send(world: &mut World, request: SplitRequest) -> PdResponse {
-    world.input(Input::Split { name: "jobs".into(), request, dry_run: false }).unwrap()
+    world
+        .input(Input::Split { name: "jobs".into(), request, child_sizes: vec![], dry_run: false })
+        .unwrap()
 }
 
 /// Whether the request has changed anything, or why it was refused.
@@ -123,7 +125,12 @@ fn refusals_and_dry_runs_store_nothing() {
     }
     let request = SplitRequest::Start { partitions: 16, force: true };
     for (name, text) in [("jobs", "from 2 to 16 partitions"), ("default", "the swap waits")] {
-        let answer = world.input(Input::Split { name: name.into(), request, dry_run: true });
+        let answer = world.input(Input::Split {
+            name: name.into(),
+            request,
+            child_sizes: vec![],
+            dry_run: true,
+        });
         assert!(format!("{answer:?}").contains(text), "{answer:?}");
     }
     for spare in [Some(450 * MIB), None] {
@@ -415,4 +422,23 @@ fn an_exceeded_size_limit_outlasts_the_first_reports_of_the_children() {
         report(&mut world, |_, _| {});
         assert_eq!(world.state.map().is_over_size_limit(JOBS), second < 20, "after {second} s");
     }
+}
+
+#[test]
+fn the_plan_and_the_check_for_room_use_the_measured_sizes_of_the_children() {
+    let plan = |child_sizes: &[u64], spare_mib: u64| {
+        let mut world = cluster(1);
+        report(&mut world, |load, _| load.spare_bytes = Some(spare_mib * MIB));
+        let (request, child_sizes) =
+            (SplitRequest::Start { partitions: 2, force: false }, child_sizes.to_vec());
+        format!(
+            "{:?}",
+            world.input(Input::Split { name: "jobs".into(), request, child_sizes, dry_run: true })
+        )
+    };
+    assert!(plan(&[], 900).contains("assume evenly spread keys"));
+    assert!(!plan(&[6, 4], 900).contains("warning") && !plan(&[6, 4], 900).contains("assume"));
+    let skewed = plan(&[1, 9], 900);
+    assert!(skewed.contains("slots 8192-16383 gets 90 %"), "{skewed}");
+    assert!(plan(&[1, 9], 300).contains("no room"));
 }

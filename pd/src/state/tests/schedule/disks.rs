@@ -356,5 +356,8 @@ fn nodes_that_died_of_full_disks_are_to_be_started_and_not_given_up() {
     cluster.world.restart();
     cluster.run(SILENCE_MS + 2_000);
     let problems = cluster.problems().concat();
-    assert!(problems.contains("nothing is lost") && !problems.contains("force-recover"), "{problems}");
+    assert!(
+        problems.contains("nothing is lost") && !problems.contains("force-recover"),
+        "{problems}"
+    );
 }
