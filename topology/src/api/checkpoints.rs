@@ -96,6 +96,9 @@ pub struct NodeCheckpoint {
     pub namespaces: BTreeSet<NamespaceId>,
     /// The groups that this node has kept.
     pub groups: Vec<KeptGroup>,
+    /// A group that it could not keep, with the cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
 }
 
 impl NodeCheckpoint {
@@ -118,6 +121,9 @@ pub struct RewindCheckpoint {
     pub nodes: Vec<String>,
     /// The rewound namespaces that still exist.
     pub namespaces: Vec<RewoundNamespace>,
+    /// For each node that could not keep some group, a line with the cause.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub failures: Vec<String>,
 }
 
 /// A namespace in a [`RewindCheckpoint`].
@@ -155,11 +161,16 @@ impl RewindCheckpoint {
                 name: info.spec.name.clone(),
                 missing_groups: missing_groups(map, info.id, parts, start),
             });
+            let holders =
+                own().filter(|(_, part)| part.failure.is_none() || !part.groups.is_empty());
+            let failures = own()
+                .filter_map(|(node, part)| Some(format!("`{node}`, {}", part.failure.as_ref()?)));
             RewindCheckpoint {
                 incarnation,
                 begun_ms,
                 expires_ms: own().map(|(_, part)| part.expires_ms).min().unwrap_or(0),
-                nodes: own().map(|(node, _)| (*node).to_owned()).collect(),
+                nodes: holders.map(|(node, _)| (*node).to_owned()).collect(),
+                failures: failures.collect(),
                 namespaces: namespaces.collect(),
             }
         };

@@ -10,7 +10,8 @@
 //! ```
 //!
 //! A group in an index is never replaced, and half-rewound rows are never kept. A checkpoint that
-//! cannot be taken does not stop the rewind. All methods block.
+//! cannot be taken does not stop the rewind; PD is told the cause until the node restarts. All
+//! methods block.
 //!
 //! A checkpoint copies nothing, but keeps the files that compactions replace. The node deletes it
 //! after `keep_before_rewind`, or as soon as its largest compaction would not fit above the disk
@@ -61,6 +62,8 @@ pub struct RewindCheckpoints {
     keep_ms: u64,
     host: Box<dyn Host>,
     rewinds: Mutex<BTreeMap<Incarnation, Rewind>>,
+    /// The reports of the rewinds in which some group could not be kept. Locked after `rewinds`.
+    failures: Mutex<BTreeMap<Incarnation, NodeCheckpoint>>,
 }
 
 #[derive(Default)]
@@ -94,7 +97,13 @@ impl RewindCheckpoints {
             }
         }
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        Ok(RewindCheckpoints { folder, keep_ms, host, rewinds: Mutex::new(rewinds) })
+        Ok(RewindCheckpoints {
+            folder,
+            keep_ms,
+            host,
+            rewinds: Mutex::new(rewinds),
+            failures: Mutex::default(),
+        })
     }
 
     fn dir_of(&self, rewind: Incarnation) -> PathBuf {
@@ -103,6 +112,25 @@ impl RewindCheckpoints {
 
     /// Keeps the `rows` of a group, whose next entry starts a rewind.
     pub(super) fn keep(
+        &self,
+        engine: &Engine,
+        (group, rows): (GroupId, &TabletRows),
+        start: RewindStart,
+    ) -> io::Result<()> {
+        self.try_keep(engine, (group, rows), start).inspect_err(|error| {
+            let mut failures = self.failures.lock();
+            let part = failures.entry(start.incarnation).or_default();
+            (part.incarnation, part.begun_ms) = (start.incarnation, start.at_ms);
+            part.expires_ms = start.at_ms.saturating_add(self.keep_ms);
+            part.namespaces.extend(self.host.map().iter().flat_map(|it| rewound(it, group, start)));
+            part.failure = Some(format!("group {group}: {:.200}", error.to_string()));
+            if failures.len() > NodeCheckpoint::REWINDS_MAX {
+                failures.pop_first();
+            }
+        })
+    }
+
+    fn try_keep(
         &self,
         engine: &Engine,
         (group, rows): (GroupId, &TabletRows),
@@ -157,6 +185,7 @@ impl RewindCheckpoints {
             false
         });
         self.evict(&mut rewinds, NodeCheckpoint::REWINDS_MAX);
+        self.failures.lock().retain(|_, part| now_ms < part.expires_ms);
     }
 
     fn expires_ms(&self, index: &Index) -> u64 {
@@ -180,19 +209,18 @@ impl RewindCheckpoints {
 
     /// What the node tells PD.
     pub fn report(&self) -> Vec<NodeCheckpoint> {
-        let mut all = Vec::new();
+        let mut all = self.failures.lock().clone();
         for (incarnation, Rewind { index, .. }) in self.rewinds.lock().iter() {
             if index.repeats && index.groups.is_empty() {
                 continue;
             }
-            let mut part = NodeCheckpoint::default();
+            let part = all.entry(*incarnation).or_default();
             (part.incarnation, part.begun_ms) = (*incarnation, index.begun_ms);
             part.expires_ms = self.expires_ms(index);
             part.namespaces.extend(&index.namespaces);
             part.groups = index.groups.iter().map(|(kept, _)| *kept).collect();
-            all.push(part);
         }
-        all
+        all.into_values().collect()
     }
 
     /// The rows of a group from before a rewind, if this node has them.

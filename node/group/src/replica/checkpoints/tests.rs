@@ -212,3 +212,16 @@ fn the_index_has_these_bytes() {
     assert_eq!(Index::decode(&bytes).unwrap(), index);
     assert!((0..bytes.len()).all(|end| Index::decode(&bytes[..end]).is_err()));
 }
+
+#[test]
+fn a_rewind_without_a_checkpoint_is_reported_with_its_cause() {
+    let node = Node::new();
+    node.apply(1, &with_two_keys(FormatLevel::FOUR));
+    node.is_full.store(true, Ordering::Relaxed);
+    assert!(node.keep(1, 1).is_err());
+    node.checkpoints.trim(2_000);
+    let [part] = &node.checkpoints.report()[..] else { panic!("one rewind") };
+    assert_eq!(part.failure.as_deref(), Some("group 1: the disk is short of space"));
+    node.checkpoints.trim(2_000 + KEEP_MS);
+    assert_eq!(node.checkpoints.report(), []);
+}
