@@ -120,6 +120,10 @@ impl Mesh {
             }
             Stage::Start | Stage::Raised => {}
         }
+        let mut incoming = self.peers.iter().flat_map(|peer| links_to(peer, id));
+        if let Some(link) = incoming.find(|it| it.refusal() == Some(RefusalKind::PeerTooOld)) {
+            return Step::Refuse(link.detail.clone());
+        }
         let mut lines = Vec::new();
         for peer in &self.peers {
             let ways = [(peer, &self.own), (&self.own, peer)];
@@ -399,5 +403,20 @@ mod tests {
         assert!(
             matches!(mesh.next(Stage::Start, true), Step::Refuse(why) if why.contains("rejoin east"))
         );
+    }
+
+    #[test]
+    fn a_cluster_that_cannot_read_its_peer_is_refused_instead_of_awaited() {
+        use flotilla_topology::policy::FormatLevel;
+        let mut mesh = mesh();
+        let why = flotilla_topology::refusal::peer_too_old(
+            "jobs",
+            FormatLevel::SIX,
+            "west",
+            FormatLevel::FOUR,
+        );
+        let link = &mut mesh.peers[0].links[0];
+        (link.state, link.detail) = (LinkState::Refused, why.clone());
+        assert_eq!(mesh.next(Stage::Raised, false), Step::Refuse(why));
     }
 }

@@ -4,6 +4,7 @@ use super::step::Step;
 use crate::exit::{self, Exit};
 use flotilla_procedures::course::{GIVE_UP_AFTER, STEP_AFTER};
 use flotilla_topology::api::{LinkState, Status, Topic};
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::{
     Defect, NextStep, REJOINING_NOTICE_PREFIX, Regions, Remedy, TAKEOVER_WAIT,
 };
@@ -36,6 +37,8 @@ pub enum Obstacle {
     NoTakeover,
     /// The only problems left are those of a split, such as one that no command works on.
     Split,
+    /// A returning region runs a release that cannot read its peers' values.
+    TooOld,
 }
 
 impl Obstacle {
@@ -48,6 +51,7 @@ impl Obstacle {
             Obstacle::Silent => (exit::CANNOT_CONNECT, "a PD does not answer"),
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
             Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
+            Obstacle::TooOld => (exit::FAILED, "a region must be upgraded first"),
             Obstacle::Split => (exit::FAILED, "a split needs attention"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
@@ -59,6 +63,10 @@ impl Advice {
     /// that has not answered.
     pub fn of(statuses: &[Status], silent: &[String]) -> (Advice, String) {
         let regions = Regions::of(statuses);
+        let mut links = statuses.iter().flat_map(|status| &status.links);
+        if let Some(link) = links.find(|it| it.refusal() == Some(RefusalKind::PeerTooOld)) {
+            return (Advice::Stop(Obstacle::TooOld), link.detail.clone());
+        }
         if let Some(crisis) = regions.crises().into_iter().next() {
             let advice = match Advice::of_remedy(&crisis.remedy) {
                 Advice::Stop(Obstacle::Down) if advises_waiting(statuses, &regions) => {

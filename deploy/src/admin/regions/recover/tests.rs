@@ -215,3 +215,19 @@ fn steps_that_undo_each_other_are_futile() {
     }
     assert!(is_futile(&steps[0], &taken));
 }
+
+#[test]
+fn a_region_that_is_too_old_stops_the_command() {
+    use flotilla_topology::api::{LinkState, LinkStatus};
+    use flotilla_topology::policy::FormatLevel;
+    let mut east = east_with(Standing::Returning);
+    let detail = flotilla_topology::refusal::peer_too_old(
+        "jobs",
+        FormatLevel::SIX,
+        "west",
+        FormatLevel::FOUR,
+    );
+    let link = LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Refused);
+    east.links.push(LinkStatus { detail: detail.clone(), ..link });
+    assert_eq!(Advice::of(&[east], &[]), (Advice::Stop(Obstacle::TooOld), detail));
+}
