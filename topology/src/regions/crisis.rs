@@ -118,7 +118,32 @@ impl Regions<'_> {
             |home| self.two_homes(home, namespace).or_else(|| self.stopped(home, namespace));
         let found = home.and_then(of_home).or_else(|| self.fewer_copies(namespace))?;
         let remedy = home.and_then(|home| self.without_whole_copy(home, namespace));
-        Some(Finding { remedy: remedy.unwrap_or(found.remedy), ..found })
+        let remedy = remedy.unwrap_or(found.remedy);
+        let fence = home.and_then(|home| self.start_or_fence(home, &remedy, namespace));
+        Some(Finding { remedy: fence.unwrap_or(remedy), ..found })
+    }
+
+    /// The remedy if a strict or incomplete home needs a cluster that is down only because it has
+    /// not fenced it: a third one runs, which can then return, or refill the home.
+    fn start_or_fence(&self, home: ClusterId, steps: &Steps, namespace: &str) -> Option<Steps> {
+        let (Steps::Do(Some(lost), None) | Steps::Either(lost, None, _)) = steps else {
+            return None;
+        };
+        let own = self.statuses.get(&home)?;
+        let peer = own.map.peers.iter().find(|it| it.name == *lost && it.counts())?;
+        let can_stand_in = |id: ClusterId| match self
+            .condition(home, namespace)
+            .cause(Question::Write)
+        {
+            Some(Defect::Unconfirmed) => own.awaits(id),
+            Some(Defect::Incomplete) => !own.has_fenced(id) && self.defect(id, namespace).is_none(),
+            _ => false,
+        };
+        let mut others = self.others(home).filter(|_| !self.runs(peer.id));
+        let other = others.find(|it| self.runs(it.map.cluster) && can_stand_in(it.map.cluster))?;
+        let (at, other) = (own.map.name.clone(), other.map.name.clone());
+        let alone = if let Steps::Either(.., alone) = steps { Some(alone.clone()) } else { None };
+        Some(Steps::StartOrFence { lost: lost.clone(), at, other, alone })
     }
 
     pub(super) fn worded(&self, steps: Steps) -> (String, Remedy) {
@@ -262,7 +287,9 @@ impl Regions<'_> {
         let has_majority = |id| self.facts.get(&id).is_some_and(|it| it.absent_voters.is_empty());
         let clusters = clusters.map(|id| if has_majority(id) { home } else { id });
         let start = clusters.min_by_key(|id| self.is_fenced(*id)).map(|id| self.name(id));
-        let start = start.or(absent.iter().find(|it| **it != self.name(home)).cloned()).unwrap_or_else(|| self.name(home));
+        let start = start
+            .or(absent.iter().find(|it| **it != self.name(home)).cloned())
+            .unwrap_or_else(|| self.name(home));
         let why = match absent.is_empty() {
             true => "although its PD reaches the voters".to_owned(),
             false => format!("and gets no vote from `{}`", absent.join("`, `")),
@@ -400,7 +427,8 @@ impl Regions<'_> {
             }
             Some(Defect::Absent) => match self.create(id, namespace) {
                 Some(Action::Create(info, at, home)) if at == home => {
-                    let holders = self.statuses.values().filter(|it| it.synced(namespace).is_some());
+                    let holders =
+                        self.statuses.values().filter(|it| it.synced(namespace).is_some());
                     let holders = holders.map(|it| it.map.name.clone()).collect();
                     Steps::CreateOrDrop(Box::new(Action::Create(info, at, home)), holders)
                 }

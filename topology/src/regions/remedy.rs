@@ -145,6 +145,9 @@ pub(super) enum Steps {
     Check(String),
     /// Create a namespace again at its home, unless it is to be dropped in these clusters too.
     CreateOrDrop(Box<Action>, Vec<String>),
+    /// Bring back a cluster, or else fence it at the home, for which another one can stand in.
+    /// `alone` is the alternative of `Either`, which only programs get.
+    StartOrFence { lost: String, at: String, other: String, alone: Option<Box<Action>> },
     /// Move the homes to an older copy, which is the only one left.
     Fallback(Action),
     /// Each copy lacks something, so any command would give up data.
@@ -207,6 +210,11 @@ impl Steps {
                 "Run {action}. If it was dropped on purpose, drop it in `{}` instead.",
                 holders.join("` and `")
             ),
+            Steps::StartOrFence { lost, at, other, .. } => format!(
+                "{} If it is lost, run {} to go on with `{other}`.",
+                restart(lost, None),
+                Action::FenceAt(lost.clone(), at.clone())
+            ),
             Steps::Fallback(action) => format!("To go on from the last whole copy, run {action}."),
             Steps::Choose => {
                 "No copy has everything: see \"Incomplete copies\" in the manual.".to_owned()
@@ -217,6 +225,9 @@ impl Steps {
             Steps::Do(start, action) => (start, action, None),
             Steps::Either(start, action, other) => (Some(start), action, Some(other.words())),
             Steps::AwaitTakeover(name) | Steps::Check(name) => (Some(name), None, None),
+            Steps::StartOrFence { lost, alone, .. } => {
+                (Some(lost), None, alone.map(|it| it.words()))
+            }
             Steps::Fallback(action) => (None, Some(action), None),
             Steps::CreateOrDrop(action, _) => (None, Some(*action), None),
             Steps::Choose => (None, None, None),

@@ -506,3 +506,22 @@ fn a_namespace_that_its_home_lacks_may_have_been_dropped_on_purpose() {
     assert!(text.starts_with("Run `flotilla namespace create jobs --cluster east"), "{text}");
     assert!(text.ends_with("If it was dropped on purpose, drop it in `west` instead."), "{text}");
 }
+
+#[test]
+fn a_home_that_waits_for_a_lost_third_region_is_advised_to_fence_it() {
+    let north = PeerCluster { id: NORTH, name: "north".into(), ..Default::default() };
+    let fence = "Bring `north` back. If it is lost, run `flotilla link fence north --cluster west` to \
+                 go on with `east`.";
+    let [mut east, mut west] = replaced();
+    west.facts.unconfirmed = vec!["jobs".into()];
+    [&mut east, &mut west].into_iter().for_each(|it| it.map.peers.push(north.clone()));
+    assert_eq!(advice(&[&east, &west]), fence);
+    assert!(!advice(&[&west]).contains("link fence"), "no other region runs");
+
+    let [mut east, mut west] = healthy();
+    assign(&mut east, WEST, HomeState::ReadOnly);
+    assign(&mut west, WEST, HomeState::Opening);
+    west.facts.incomplete = vec![IncompleteGroup::new(GROUP, false)];
+    [&mut east, &mut west].into_iter().for_each(|it| it.map.peers.push(north.clone()));
+    assert_eq!(advice(&[&east, &west]), fence);
+}
