@@ -54,10 +54,12 @@ pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Reads a topology file, and warns of its ambiguous units.
+/// Reads a topology file, and warns of its ambiguous units and of partitions that it will not get.
 fn read(file: &Path) -> anyhow::Result<String> {
     let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
-    crate::ambiguous::in_file(&text).iter().for_each(|line| eprintln!("warning: {line}"));
+    let mut warnings = crate::ambiguous::in_file(&text);
+    warnings.extend(Deployment::parse(&text).iter().flat_map(configs::unmet_partitions));
+    warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok(text)
 }
 

@@ -6,6 +6,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+use crate::admin::backup::access;
 use crate::admin::hints::Hints;
 use crate::admin::pds;
 use crate::admin::regions::home::{self, Terminal};
@@ -25,7 +26,7 @@ use flotilla_topology::check::Check;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::units::parse_duration;
-use plan::{Action, Observed, Step};
+use plan::{Action, Observed, Scope, Setting, Step};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -42,6 +43,9 @@ pub struct ApplyArgs {
     /// Only add the missing copies of namespaces that some cluster has.
     #[arg(long)]
     only_copies: bool,
+    /// Also set the size limit, publish scope and colocation of existing namespaces as declared.
+    #[arg(long, conflicts_with = "only_copies")]
+    update: bool,
     /// Print what would happen without changing anything.
     #[arg(long)]
     dry_run: bool,
@@ -92,7 +96,12 @@ async fn apply(
     hints: &Hints,
 ) -> anyhow::Result<ExitCode> {
     let deadline = Instant::now() + args.timeout;
-    let plan = plan::plan(site, &observe(site, clusters).await, args.only_copies);
+    let scope = match (args.only_copies, args.update) {
+        (true, _) => Scope::Copies,
+        (false, false) => Scope::Missing,
+        (false, true) => Scope::Settings,
+    };
+    let plan = plan::plan(site, &observe(site, clusters).await, scope);
     let mut report = Report::new(Terminal { json: args.json }, args.dry_run);
     let differences = hints.complete_all(&plan.differences);
     let blocked = hints.complete_all(&plan.blocked);
@@ -151,6 +160,27 @@ async fn execute(
     match &step.action {
         Action::Create { spec, options, home } => {
             clusters.call(id, creation(spec.clone(), *options, home.clone())).await
+        }
+        Action::Update(setting) => {
+            let (colocated, publish) = match *setting {
+                Setting::Colocated(colocated) => (Some(colocated), None),
+                Setting::Publish(scope) => (None, Some(scope)),
+                Setting::MaxSize(size) => {
+                    let cluster = access::connect(&clusters.pds(id)?).await?;
+                    return cluster
+                        .set_size_limit(name, size, false)
+                        .await
+                        .map(drop)
+                        .map_err(access::exit);
+                }
+            };
+            let name = name.clone();
+            clusters
+                .call(
+                    id,
+                    PdRequest::ConfigureNamespace { name, colocated, publish, dry_run: false },
+                )
+                .await
         }
         Action::AssignHome => {
             let checks = switchover::Checks { max_lag: LAG_MAX, force: false };

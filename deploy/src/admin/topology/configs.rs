@@ -7,10 +7,12 @@
 use anyhow::Context;
 use flotilla_base::config::ConfigError;
 use flotilla_net::hosts::is_loopback;
+use flotilla_topology::database::database_number;
 use flotilla_topology::file::deployment::{DIR_DEFAULT, Host, Process, merge, with_port};
 use flotilla_topology::file::{Cluster, Problem};
 use flotilla_topology::ids::Role;
 use flotilla_topology::plan::Deployment;
+use flotilla_topology::units::counted;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -128,6 +130,40 @@ fn syncer(deployment: &Deployment, host: &Host) -> Value {
         "listen": addresses(&host.listen, &ports),
         "advertise": advertise,
     })
+}
+
+/// The declared partitions of databases that a first deployment does not create. PD makes those
+/// before `namespace apply` runs.
+pub fn unmet_partitions(deployment: &Deployment) -> Vec<String> {
+    let created = |host: &Host, process: &Process| {
+        let text = text(deployment, host, process).ok()?;
+        let settings = in_memory(&text, flotilla_pd::Settings::load).ok()?.ok()?;
+        Some(settings.config.bootstrap.partitions)
+    };
+    let processes = deployment
+        .hosts
+        .all
+        .iter()
+        .flat_map(|host| host.processes.iter().map(move |it| (host, it)));
+    let pds = processes.filter(|(_, process)| process.role == Role::Pd);
+    let of_default = Vec::from_iter(pds.filter_map(|(host, process)| created(host, process)));
+    let lines = deployment.namespaces.iter().filter_map(|declared| {
+        let (name, wanted) = (&declared.name, declared.partitions?);
+        let (has, remedy) = match database_number(name)? {
+            0 => (
+                *of_default.iter().find(|it| **it != wanted)?,
+                format!("set `bootstrap.partitions = {wanted}` in [settings.pd], or "),
+            ),
+            _ if wanted == 1 => return None,
+            _ => (1, String::new()),
+        };
+        Some(format!(
+            "a first deployment creates `{name}` with {}, and not the declared {wanted}: \
+             {remedy}split it afterwards",
+            counted(has as usize, "partition")
+        ))
+    });
+    lines.collect()
 }
 
 /// What the servers would refuse in their files, and settings on which PDs must agree but do not.

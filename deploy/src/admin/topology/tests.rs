@@ -356,3 +356,14 @@ fn a_directory_that_was_not_left_by_rendering_is_refused() {
     fs::remove_dir_all(folder.path("authority")).unwrap();
     assert!(folder.try_render("").unwrap_err().contains("put it back"));
 }
+
+#[test]
+fn partitions_that_pd_will_not_create_are_named_with_their_setting() {
+    let warnings = |more: &str| {
+        let text =
+            format!("{TWO_REGIONS}\n[[namespace]]\nname = 'default'\npartitions = 2\n{more}");
+        super::configs::unmet_partitions(&super::Deployment::parse(&text).unwrap()).concat()
+    };
+    assert!(warnings("").contains("with 1 partition, and not the declared 2: set `bootstrap.part"));
+    assert_eq!(warnings("[settings.pd.bootstrap]\npartitions = 2"), "");
+}

@@ -10,7 +10,7 @@ use super::PARTITIONS_DEFAULT;
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_procedures::clusters::Snapshot;
 use flotilla_topology::Site;
-use flotilla_topology::api::{ClusterMap, NamespaceInfo, NamespaceSpec, model_copy};
+use flotilla_topology::api::{ClusterMap, MaxSize, NamespaceInfo, NamespaceSpec, model_copy};
 use flotilla_topology::database::database_number;
 use flotilla_topology::features::Feature;
 use flotilla_topology::file::namespace::{Failover, Namespace};
@@ -52,6 +52,26 @@ pub enum Action {
     /// Gives a database its first home. PD creates databases without one.
     AssignHome,
     Automate(Failover),
+    Update(Setting),
+}
+
+/// A declared value that can be changed, and changed back.
+#[derive(Debug, Clone, Copy)]
+pub enum Setting {
+    Colocated(bool),
+    Publish(PublishScope),
+    MaxSize(MaxSize),
+}
+
+/// What a run may change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// It adds the missing copies of existing namespaces.
+    Copies,
+    /// It also creates namespaces, and gives them their first home and policy.
+    Missing,
+    /// It also sets each [`Setting`] as declared.
+    Settings,
 }
 
 impl Step {
@@ -64,6 +84,14 @@ impl Step {
                 home.as_ref().map_or(String::new(), |home| format!(", home {home}")),
                 if options.from_peers { ", from peers" } else { "" }
             ),
+            Action::Update(setting) => {
+                let key = match setting {
+                    Setting::Colocated(_) => "colocated",
+                    Setting::Publish(_) => "publish",
+                    Setting::MaxSize(_) => "max_size",
+                };
+                format!("set {key} of `{name}` in `{cluster}` as declared")
+            }
             Action::AssignHome => format!("make `{cluster}` the home of `{name}`"),
             Action::Automate(policy) => {
                 format!("set the policy of `{name}` in `{cluster}`: {}", policy.flags())
@@ -72,7 +100,8 @@ impl Step {
     }
 }
 
-pub fn plan(site: &Site, observed: &Observed, only_copies: bool) -> Plan {
+pub fn plan(site: &Site, observed: &Observed, scope: Scope) -> Plan {
+    let only_copies = scope == Scope::Copies;
     let mut plan = Plan { blocked: obstacles(site, &observed.snapshot), ..Plan::default() };
     let may_change = plan.blocked.is_empty();
     for declared in &site.namespaces {
@@ -80,7 +109,12 @@ pub fn plan(site: &Site, observed: &Observed, only_copies: bool) -> Plan {
         let copies = maps.filter_map(|map| Some((map, map.namespace_named(&declared.name)?)));
         let entry = Entry { site, observed, declared, copies: copies.collect() };
         for (map, info) in &entry.copies {
-            plan.differences.extend(copy_differences(declared, map, info));
+            for (line, setting) in copy_differences(declared, map, info) {
+                match setting.filter(|_| may_change && scope == Scope::Settings) {
+                    Some(it) => plan.steps.push(entry.step(map.cluster, Action::Update(it))),
+                    None => plan.differences.push(line),
+                }
+            }
         }
         plan.differences.extend(entry.home_difference());
         plan.differences.extend(entry.policy_difference());
@@ -266,7 +300,12 @@ fn settings(declared: &Namespace, replicas: u8) -> (NamespaceSpec, NamespaceOpti
     (NamespaceSpec { name, partitions, replicas, synced: declared.synced }, options)
 }
 
-fn copy_differences(declared: &Namespace, map: &ClusterMap, info: &NamespaceInfo) -> Vec<String> {
+/// Each difference in words, with the setting that removes it, if there is one.
+fn copy_differences(
+    declared: &Namespace,
+    map: &ClusterMap,
+    info: &NamespaceInfo,
+) -> Vec<(String, Option<Setting>)> {
     let (name, cluster, partitions) = (&declared.name, &map.name, info.spec.partitions);
     let run = |verb: &str, rest: &str| {
         format!("run `flotilla namespace {verb} {name}{rest} --cluster {cluster}`")
@@ -284,28 +323,37 @@ fn copy_differences(declared: &Namespace, map: &ClusterMap, info: &NamespaceInfo
         } else {
             run("split", &format!(" --partitions {wanted}"))
         };
-        found.push(format!("partitions = {partitions}: {remedy}"));
+        found.push((format!("partitions = {partitions}: {remedy}"), None));
     }
     if declared.synced != info.spec.synced {
         let remedy = if declared.synced { run("sync", "") } else { edit() };
-        found.push(format!("synced = {}: {remedy}", info.spec.synced));
+        found.push((format!("synced = {}: {remedy}", info.spec.synced), None));
     }
     if let Some(wanted) = declared.colocated.filter(|wanted| *wanted != info.options.colocated) {
         let colocate = run("colocate", if wanted { "" } else { " --off" });
         let remedy = if partitions == 1 { colocate } else { edit() };
-        found.push(format!("colocated = {}: {remedy}", info.options.colocated));
+        let setting = (partitions == 1).then_some(Setting::Colocated(wanted));
+        found.push((format!("colocated = {}: {remedy}", info.options.colocated), setting));
     }
     if let Some(wanted) = declared.publish.filter(|wanted| *wanted != info.options.publish) {
         let (has, rest) =
             if wanted == PublishScope::Mesh { ("local", " mesh") } else { ("mesh", " local") };
-        found.push(format!("publish = {has}: {}", run("publish", rest)));
+        found.push((
+            format!("publish = {has}: {}", run("publish", rest)),
+            Some(Setting::Publish(wanted)),
+        ));
     }
     let [wanted, has] = [size_limit(declared), info.options.size_limit]
         .map(|limit| limit.map(|limit| limit.max_bytes.get()));
     if declared.max_size.is_some() && wanted != has {
         let wanted = wanted.map_or("none".to_owned(), |bytes| bytes.to_string());
         let remedy = run("alter", &format!(" --max-size {wanted}"));
-        found.push(format!("max_size = {}: {remedy}", has.map_or("none".to_owned(), format_size)));
+        let has = has.map_or("none".to_owned(), format_size);
+        found
+            .push((format!("max_size = {has}: {remedy}"), declared.max_size.map(Setting::MaxSize)));
     }
-    found.iter().map(|what| format!("`{name}` in `{cluster}` has {what}")).collect()
+    found
+        .into_iter()
+        .map(|(what, it)| (format!("`{name}` in `{cluster}` has {what}"), it))
+        .collect()
 }

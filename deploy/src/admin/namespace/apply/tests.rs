@@ -1,4 +1,4 @@
-use super::plan::{Action, Observed, Plan, plan};
+use super::plan::{Action, Observed, Plan, Scope, plan};
 use flotilla_topology::Site;
 use flotilla_topology::api::{
     ClusterMap, ClusterStatus, Home, NamespaceHome, NamespaceInfo, NamespaceSpec, PeerCluster,
@@ -76,7 +76,7 @@ impl World {
     }
 
     fn plan(&self) -> Plan {
-        plan(&self.site, &self.observed, false)
+        plan(&self.site, &self.observed, Scope::Missing)
     }
 
     fn steps(&self) -> Vec<String> {
@@ -94,10 +94,10 @@ fn the_home_comes_first_and_a_run_resumes_after_any_step() {
     let mut world = World::new(LINKED, JOBS);
     let create = |at: &str| format!("create `jobs` in `{at}`: partitions 2, home virginia");
     assert_eq!(world.steps(), [create("virginia"), create("paris"), AUTOMATE.to_owned()]);
-    assert!(plan(&world.site, &world.observed, true).steps.is_empty());
+    assert!(plan(&world.site, &world.observed, Scope::Copies).steps.is_empty());
     world.add(VIRGINIA, "jobs", 2, Some(VIRGINIA));
     assert_eq!(world.steps(), [create("paris") + ", from peers", AUTOMATE.to_owned()]);
-    assert_eq!(plan(&world.site, &world.observed, true).steps.len(), 1);
+    assert_eq!(plan(&world.site, &world.observed, Scope::Copies).steps.len(), 1);
     world.add(PARIS, "jobs", 2, Some(VIRGINIA));
     assert_eq!(world.steps(), [AUTOMATE]);
     world.record(1, true);
@@ -189,4 +189,17 @@ fn a_stretched_cluster_gets_one_copy_that_is_not_synced() {
 fn the_file_has_the_limits_of_the_voters() {
     assert_eq!(Failover::MAX_LOSS_MIN_MS, flotilla_failover::policy::MAX_LOSS_MIN_MS);
     assert_eq!(Failover::ALONE_AFTER_MIN_MS, flotilla_failover::timing::ALONE_AFTER_MS);
+}
+
+#[test]
+fn an_update_sets_only_what_can_be_changed_back() {
+    let world = World::new(
+        LINKED,
+        "name = 'default'\npartitions = 2\nmax_size = '10GiB'\npublish = 'mesh'",
+    );
+    assert_eq!((world.steps().len(), world.plan().differences.len()), (0, 6));
+    let Plan { steps, differences, .. } = plan(&world.site, &world.observed, Scope::Settings);
+    assert_eq!(steps.len(), 4);
+    assert_eq!(steps[1].describe("paris"), "set max_size of `default` in `paris` as declared");
+    assert!(differences.iter().all(|it| it.contains("has partitions = 1")), "{differences:?}");
 }
