@@ -10,6 +10,7 @@ pub(super) const ONE_WRITER: &str = "one_writer";
 pub(super) const ACKED_SURVIVES: &str = "acked_survives";
 pub(super) const LAST_COPY_SURVIVES: &str = "last_copy_survives";
 pub(super) const SUCCESS_IS_WHOLE: &str = "success_is_whole";
+pub(super) const BEST_COPY_WINS: &str = "best_copy_wins";
 pub(super) const ADVICE_WORKS: &str = "advice_works";
 
 /// How long a region may still accept writes once a peer can tell it of the home.
@@ -75,6 +76,15 @@ impl Episode {
     }
 }
 
+/// An advised failover, although another running region had all of the target's writes and more.
+#[derive(Debug, Clone)]
+pub(super) struct PassedOver {
+    pub line: String,
+    pub region: Name,
+    /// The acknowledged keys that only that region had.
+    pub keys: BTreeSet<String>,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct History {
     /// In order of acknowledgement.
@@ -87,6 +97,7 @@ pub(super) struct History {
     pub unreplicated: Option<Period>,
     pub losses: Vec<Loss>,
     pub episodes: Vec<Episode>,
+    pub passed_over: Vec<PassedOver>,
     /// East has acknowledged a longer TTL for a key in `HOMELESS`.
     pub renewed: bool,
     /// A command that moves homes has run.
@@ -250,6 +261,18 @@ impl History {
                     format!("both were kept with one counter value: {first:?} and {write:?}");
                 Some(Violation { invariant: ONE_WRITER, what })
             });
+        violations.collect()
+    }
+
+    /// `best_copy_wins`: a better copy may be passed over only if its writes are kept all the same.
+    pub fn cut_off_needlessly(&self, kept: &BTreeSet<String>) -> Vec<Violation> {
+        let violations = self.passed_over.iter().filter_map(|PassedOver { line, region, keys }| {
+            let lost = Vec::from_iter(keys.difference(kept));
+            let (count, first) = (lost.len(), lost.first()?);
+            let what =
+                format!("`{line}` cut off {count} writes that {region} had, such as {first}");
+            Some(Violation { invariant: BEST_COPY_WINS, what })
+        });
         violations.collect()
     }
 

@@ -24,7 +24,7 @@ const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// How long nodes may serve a namespace after PD has dropped it.
 const DROP_DELAY: Duration = Duration::from_secs(2);
 
-fn word_after<'a>(line: &'a str, word: &str) -> Option<&'a str> {
+pub(super) fn word_after<'a>(line: &'a str, word: &str) -> Option<&'a str> {
     line.split(' ').skip_while(|it| *it != word).nth(1)
 }
 

@@ -361,6 +361,7 @@ impl<'a> Drill<'a> {
         ));
         self.violations.borrow_mut().extend(history.forked(&kept));
         self.violations.borrow_mut().extend(history.lost(&kept, &saved));
+        self.violations.borrow_mut().extend(history.cut_off_needlessly(&kept));
         if self.plan.automatic == Some(true) {
             self.violations.borrow_mut().extend(history.lost_despite_waiting(&kept));
         }

@@ -2,13 +2,15 @@
 //! where that can finish the job, and otherwise word for word.
 
 use super::Drill;
-use super::commands::{RECOVER, REFUSED, TIMED_OUT};
+use super::check::PassedOver;
+use super::commands::{RECOVER, REFUSED, TIMED_OUT, word_after};
 use super::damaged::failover_views;
 use super::names::{EAST, HOMELESS, WITNESS};
 use super::plan::create;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 use serde_json::Value as Json;
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::{Duration, Instant};
 
@@ -242,12 +244,42 @@ impl Drill<'_> {
         if let Some(line) = remedy.command.map(|words| words.join(" ")) {
             let may_force = self.history.borrow().may_need_force();
             ensure!(may_force || !line.contains("--force"), "the remedy `{line}` uses force");
+            self.compare_copies(&line).await;
             let line = if self.can_recover(&line) { RECOVER } else { line.as_str() };
             let code = self.undisturbed(line).await?;
             self.end_phase();
             ensure!([0, REFUSED, TIMED_OUT].contains(&code), "`{line}` exited with {code}");
         }
         Ok(())
+    }
+
+    /// Before an advised failover, notes each running region that has a better copy than its
+    /// target.
+    async fn compare_copies(&self, line: &str) {
+        let target = word_after(line, "--to").filter(|_| line.starts_with("failover"));
+        let Some(target) = target else { return };
+        let mut writes = self.history.borrow().writes.clone();
+        writes.retain(|it| it.namespace != HOMELESS);
+        let lacks = async |region: &str| {
+            let mut all = BTreeSet::new();
+            for namespace in self.plan.namespaces.iter().filter(|it| **it != HOMELESS) {
+                let keys = writes.iter().filter(|it| it.namespace == *namespace);
+                let keys = keys.map(|it| it.key.clone()).collect();
+                all.extend(self.missing(region, namespace, keys).await.ok()?);
+            }
+            Some(all)
+        };
+        for &region in self.plan.regions.iter().filter(|it| **it != target && self.is_intact(it)) {
+            // The target is read last, so that it has had more time to catch up.
+            if let Some(other) = lacks(region).await
+                && let Some(own) = lacks(target).await
+                && other.is_subset(&own)
+            {
+                let passed = PassedOver { line: line.to_owned(), region, keys: &own - &other };
+                self.log(format!("{region} has {} writes more than {target}", passed.keys.len()));
+                self.history.borrow_mut().passed_over.push(passed);
+            }
+        }
     }
 
     /// While anything is still broken, `recover` would only wait for the drill to repair it. It

@@ -245,3 +245,14 @@ fn force_is_allowed_only_after_a_wipe_beside_another_fault() {
     let episodes = [episode(15, 30, true), episode(15, 30, false), episode(25, 30, true)];
     assert_eq!(episodes.map(allows), [true, false, false]);
 }
+
+#[test]
+fn a_better_copy_may_be_passed_over_only_if_its_writes_are_kept() {
+    let line = "failover --to west --force".to_owned();
+    let passed = super::check::PassedOver { line, region: "east", keys: keys(&["1", "2"]) };
+    let history = History { passed_over: vec![passed], ..History::default() };
+    assert!(history.cut_off_needlessly(&keys(&["0", "1", "2"])).is_empty());
+    assert!(
+        history.cut_off_needlessly(&keys(&["0", "1"]))[0].what.contains("1 writes that east had")
+    );
+}
