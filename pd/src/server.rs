@@ -185,6 +185,9 @@ async fn answer(
         PdRequest::ConfigureNamespace { name, .. } if let Some(step) = call.copy_step => {
             Input::NewCopy(NewCopyInput::Step { name, step })
         }
+        PdRequest::ConfigureNamespace { .. } if let Some(from) = call.compare_all_from => {
+            Input::CompareAllFrom(from)
+        }
         request => {
             Input::Request { process, certificate_seconds_left, level, load: call.load, request }
         }

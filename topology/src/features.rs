@@ -102,6 +102,7 @@ features! {
     GateReports:        SIX,   Cluster, "every node knowing why writes are refused";
     LostHistories:      SIX,   Cluster, "rejoins after a rebuild";
     ReplacedCopies:     SIX,   Cluster, "giving an unused copy other partitions";
+    StoredComparisons:  SIX,   Cluster, "resuming a forced rejoin";
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";

@@ -65,6 +65,7 @@ impl FormatLevel {
     /// * The request for the keys that a log has written, in RPC kind 45.
     /// * Version 2 of the answer to a node's probe, with the gates that only a leader knows.
     /// * RPC kind 47 and PD's `copy_step`, which replace an unused copy.
+    /// * PD's `compare_all_from`, which a forced rejoin stores.
     pub const SIX: FormatLevel = FormatLevel(6);
     /// The level of this release.
     pub const CURRENT: FormatLevel = FormatLevel::SIX;

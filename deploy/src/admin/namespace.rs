@@ -147,6 +147,12 @@ struct CreateArgs {
     /// notify-keyspace-events. Implies --synced.
     #[arg(long, conflicts_with = "all_clusters")]
     from_peers: bool,
+    /// As --from-peers, with the partitions, options and home that the linked clusters have.
+    #[arg(long, conflicts_with_all = [
+        "partitions", "colocated", "publish", "route_prefix", "expiration", "replicas", "max_size",
+        "home", "all_clusters", "pd_rpc",
+    ])]
+    like_peers: bool,
     /// Let only this cluster accept writes. Implies --synced. Create the namespace like this in
     /// every cluster, or pass --all-clusters.
     #[arg(long, value_name = "CLUSTER")]
@@ -358,17 +364,21 @@ impl CreateArgs {
 
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = args.options()?;
-    let CreateArgs { name, partitions, replicas, synced, home, all_clusters, operator, .. } = args;
+    let CreateArgs { name, partitions, replicas, home, all_clusters, operator, .. } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
         )));
     }
+    let synced = args.synced || options.from_peers;
+    let (spec, options, home) = match args.like_peers {
+        true => serve::block_on(loading::like_peers(&operator, &name))?,
+        false => (NamespaceSpec { name, partitions, replicas, synced }, options, home),
+    };
     let next = match options.from_peers {
-        true => Some(serve::block_on(loading::check_sources(&operator, &name))?),
+        true => Some(serve::block_on(loading::check_sources(&operator, &spec.name))?),
         false => None,
     };
-    let spec = NamespaceSpec { name, partitions, replicas, synced: synced || options.from_peers };
     let request = apply::creation(spec, options, home.clone());
     if all_clusters {
         let clusters = pds::clusters(operator.state())?;

@@ -212,6 +212,8 @@ pub enum Input {
     },
     /// What the peers' PDs say about the namespaces that are being split.
     PeerCopies(PeerCopies),
+    /// A forced rejoin stores what it must still do, or with 0 clears that.
+    CompareAllFrom(flotilla_topology::ids::Incarnation),
     /// About the namespaces that load from their peers.
     NewCopy(NewCopyInput),
     /// From the replication of definitions.
@@ -389,6 +391,7 @@ impl State {
                 next.live.peer_copies = Arc::new(copies);
                 Ok(Some(Done::Plain))
             }
+            Input::CompareAllFrom(from) => Ok(Some(next.compare_all_from(from))),
             Input::NewCopy(input) => next.take_new_copy(input).map(Some),
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
@@ -450,6 +453,7 @@ impl State {
         facts.expected_returns = self.expected_peers().map(|peer| peer.id).collect();
         facts.spared = self.spared();
         facts.operator_merges = self.operator_merges();
+        facts.must_compare_all = self.must_compare_all();
         facts.refused_mixed_slots = self.refused_mixed_slots();
         facts.incomplete = self.incomplete_groups();
         facts.needs_repair = self.nodes_to_repair();

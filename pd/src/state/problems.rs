@@ -454,6 +454,12 @@ impl State {
 impl State {
     /// The differences that anti-entropy has found.
     fn audit_problems(&self, lines: &mut Problems) {
+        if self.must_compare_all() {
+            lines.push(format!(
+                "a forced rejoin has not compared all rows yet: if it has stopped, run {}",
+                flotilla_topology::regions::Action::Rejoin(self.settings.name.clone())
+            ));
+        }
         let mut differ: BTreeMap<(ClusterId, String), (u64, Vec<Slot>)> = BTreeMap::new();
         for link in self.links() {
             let Some(audit) = link.audit.filter(|audit| audit.different_slots > 0) else {

@@ -49,6 +49,11 @@ pub struct Call<R = PdRequest> {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_step: Option<super::CopyStep>,
+    /// Stores that a forced rejoin to this incarnation must compare all rows, or with 0, that it
+    /// has requested that. Sent like `max_size`. Needs format level 6.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compare_all_from: Option<crate::ids::Incarnation>,
     /// The calling syncer's part of [`Facts::reached_caps`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reached_caps: BTreeMap<String, u64>,
@@ -72,6 +77,7 @@ impl<R> Call<R> {
             max_size: None,
             end_loading: false,
             copy_step: None,
+            compare_all_from: None,
             split: None,
             child_sizes: Vec::new(),
             reached_caps: BTreeMap::new(),

@@ -35,6 +35,10 @@ pub struct Facts {
     /// By the peer's name, the `merge_epoch` of the last `link merge`, which compares all rows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub operator_merges: BTreeMap<String, u64>,
+    /// A forced rejoin has raised the incarnation, and has yet to request the comparison of all
+    /// rows.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub must_compare_all: bool,
     /// By namespace, the recent requests that were refused only for lack of colocation.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub refused_mixed_slots: BTreeMap<String, u64>,

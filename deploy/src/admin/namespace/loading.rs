@@ -1,9 +1,12 @@
-//! The check before `flotilla namespace create --from-peers`, and `flotilla namespace end-loading`.
+//! New copies: `flotilla namespace create --from-peers` or `--like-peers`, and `end-loading`.
 
 use crate::admin::pds::{self, Operator};
 use crate::admin::regions::outlook::Outlook;
 use crate::serve;
+use anyhow::{Context, ensure};
 use clap::Args;
+use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, model_copy};
+use flotilla_topology::policy::NamespaceOptions;
 use flotilla_topology::regions::NotFilled;
 use std::process::ExitCode;
 
@@ -17,6 +20,31 @@ pub struct EndLoadingArgs {
     yes: bool,
     #[command(flatten)]
     operator: Operator,
+}
+
+/// The settings and the home of a new copy in the chosen cluster.
+pub async fn like_peers(
+    operator: &Operator,
+    name: &str,
+) -> anyhow::Result<(NamespaceSpec, NamespaceOptions, Option<String>)> {
+    let own = operator.find(None)?.0.status().await?.cluster.map;
+    let all = pds::clusters(operator.state())?.around(own.cluster).await?;
+    let peers = || all.statuses.values().filter(|it| it.map.cluster != own.cluster);
+    let model = model_copy(peers().map(|it| &it.map), name).map(|(_, info)| info);
+    // Copies that only wait for each other end their loading once an empty one serves.
+    let loading = || peers().find_map(|it| it.synced(name)).filter(|_| all.silent.is_empty());
+    let source = model
+        .or_else(loading)
+        .with_context(|| format!("no linked cluster that answers has a synced copy of `{name}`"))?;
+    let NamespaceInfo { spec, mut options, .. } = own.new_copy_of(source);
+    options.from_peers &= model.is_some();
+    let home = all.home(name).map(|it| it.name.clone());
+    ensure!(
+        home.as_ref() != Some(&own.name) || own.namespace_named(name).is_some(),
+        "`{}` is the home of `{name}`, and would start empty: `flotilla status` says how to go on",
+        own.name
+    );
+    Ok((spec, options, home))
 }
 
 /// Refuses a new copy if it is known that no peer can fill it. Returns a line about what follows.

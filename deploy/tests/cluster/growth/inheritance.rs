@@ -190,6 +190,27 @@ fn a_copy_that_recover_creates_answers_loading_until_it_is_whole() {
 }
 
 #[test]
+fn a_copy_that_an_operator_creates_is_like_its_peer() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&words(TWO_REGIONS));
+    let diagnosis = Diagnosis(&demo);
+    let create = words("namespace create jobs --like-peers --cluster west");
+    demo.refuses(&create, "no linked cluster");
+    let options = "--partitions 2 --replicas 1 --route-prefix : --publish mesh --max-size 1GiB";
+    demo.does(&words(&format!("namespace create jobs --synced --cluster east {options}")));
+    select(demo.redis("east", 0), "jobs").becomes(&["SET", "kept", "v"], "OK");
+    let reader = read_jobs(&demo, "west");
+    demo.does(&create);
+    demo.wait_healthy();
+    reader.stop();
+    demo.does(&create);
+    assert_eq!(settings(&demo, "west", "jobs"), settings(&demo, "east", "jobs"));
+    assert_eq!(send(&mut select(demo.redis("west", 0), "jobs"), "GET kept"), "v");
+    drop(diagnosis);
+    demo.stop();
+}
+
+#[test]
 #[ignore = "slow: run by make test-extra"]
 fn an_automatic_return_creates_and_replaces_copies() {
     let _machine = busy();

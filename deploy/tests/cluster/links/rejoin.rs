@@ -235,3 +235,35 @@ fn a_large_value_crosses_a_thin_link_by_log_and_by_full_sync() {
     demo.redis("west", 0).becomes(&["STRLEN", "{a}large"], "8388608");
     demo.stop();
 }
+
+#[test]
+fn a_forced_rejoin_that_stopped_after_its_raise_is_finished_without_force() {
+    use flotilla_net::{pd_client::PdClient, tls::Tls};
+    use flotilla_topology::api::{LinkOp, PdRequest};
+    use flotilla_topology::ids::Incarnation;
+    let _machine = light();
+    let demo = small("east,west");
+    demo.redis("west", 0).call(&["SET", "k", "v"]);
+    demo.verify_equal();
+    let west = demo.cluster("west");
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let tls = Tls::load(&serde_json::from_value(west["client"].clone()).unwrap()).unwrap();
+        let pd = PdClient::new(vec![west["pd"][0]["rpc"].as_str().unwrap().to_owned()], tls);
+        pd.compare_all_from(Incarnation(2)).await.unwrap();
+        let op = LinkOp::Rejoin { incarnation: Incarnation(2) };
+        pd.call(PdRequest::Link { peer: "west".into(), op, dry_run: false }).await.unwrap();
+    });
+    demo.ctl(&["kill", "west-pd"]);
+    demo.ctl(&["restart", "west-pd"]);
+    demo.status_says("a forced rejoin has not compared all rows yet");
+    assert!(demo.does(&["recover", "--yes"]).contains("all rows are compared"));
+    let requests = |region: &str| {
+        let status = http_json(&demo.cluster(region)["pd"][0], "/api/v1/status").unwrap().1;
+        status.to_string().contains("operator_merges")
+    };
+    assert!(requests("east") && requests("west"));
+    demo.wait_healthy();
+    demo.does(&["link", "rejoin", "west", "--force"]);
+    demo.wait_healthy();
+    demo.stop();
+}

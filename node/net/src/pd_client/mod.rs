@@ -19,7 +19,7 @@ use flotilla_topology::api::{
     Call, ClusterMap, CopyStep, LockedKey, NodeCheckpoint, NodeLoad, PdRequest, PdResponse,
     Response, SplitRequest,
 };
-use flotilla_topology::ids::{Epoch, GroupId, Role};
+use flotilla_topology::ids::{Epoch, GroupId, Incarnation, Role};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
@@ -266,6 +266,12 @@ impl PdClient {
         self.core.call(&carrier(name, false), Attached::Copy(step)).await
     }
 
+    /// Sends [`Call::compare_all_from`].
+    #[doc(hidden)]
+    pub async fn compare_all_from(&self, from: Incarnation) -> Result<Response, PdError> {
+        self.core.call(&carrier("", false), Attached::CompareAllFrom(from)).await
+    }
+
     /// Forgets the map, so that PD's next one counts whatever its epoch. The file is kept under
     /// another name.
     #[doc(hidden)]
@@ -331,6 +337,7 @@ enum Attached<'a> {
     Split(SplitRequest, &'a [u64]),
     EndLoading,
     Copy(CopyStep),
+    CompareAllFrom(Incarnation),
 }
 
 /// The request that carries an [`Attached`] one, and changes nothing by itself.
@@ -363,6 +370,7 @@ impl Core {
                 (call.split, call.child_sizes) = (Some(request), sizes.to_vec())
             }
             Attached::EndLoading => call.end_loading = true,
+            Attached::CompareAllFrom(from) => call.compare_all_from = Some(from),
             Attached::Copy(step) => call.copy_step = Some(step),
         }
         call.unprotected = self.unprotected.load(Ordering::Relaxed);

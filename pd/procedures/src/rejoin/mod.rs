@@ -23,7 +23,8 @@ use crate::report::Report;
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{HomeState, LinkOp, PdRequest, Status};
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::features::Feature;
+use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::regions::Action;
 pub(crate) use plan::Stage;
 use plan::{Mesh, Step, how_to_resume};
@@ -102,7 +103,21 @@ impl Rejoin<'_> {
                         exit::in_a_line(&error)
                     )),
                 },
-                Ok(snapshot) => self.next(snapshot, &mut stage, report).await?,
+                Ok(snapshot) => match self.next(snapshot, &mut stage, report).await? {
+                    Step::Wait(_) | Step::Done(_)
+                        if stage != Stage::Reconciling && self.owes_comparison(snapshot) =>
+                    {
+                        report
+                            .say("all rows are compared, as a forced rejoin has asked".to_owned());
+                        report.changed = true;
+                        if report.dry_run {
+                            return Ok(());
+                        }
+                        must_compare_all = true;
+                        continue;
+                    }
+                    step => step,
+                },
                 Err(error) => Step::Wait(exit::in_a_line(error)),
             };
             // A stopped link is checked again after 5 s, so an obstacle may pass once it has begun.
@@ -142,6 +157,9 @@ impl Rejoin<'_> {
                     let own = self.cluster;
                     if let (Ok(snapshot), false) = (&snapshot, report.dry_run) {
                         notices::keep_homes_open(self.clusters, snapshot, own, to).await?;
+                        if self.force {
+                            self.store_comparison(snapshot, to).await?;
+                        }
                     }
                     self.operate(own, own, LinkOp::Rejoin { incarnation: to }, report).await?;
                     for peer in fenced_by {
@@ -224,7 +242,21 @@ impl Rejoin<'_> {
                 self.clusters.call(from, merge).await?;
             }
         }
+        self.store_comparison(all, Incarnation(0)).await
+    }
+
+    /// Has PD remember from which incarnation all rows must be compared; 0 ends that.
+    async fn store_comparison(&self, all: &Snapshot, from: Incarnation) -> anyhow::Result<()> {
+        if all.statuses[&self.cluster].map.allows(Feature::StoredComparisons) {
+            self.clusters.pds(self.cluster)?.client()?.compare_all_from(from).await?;
+        }
         Ok(())
+    }
+
+    /// Whether an earlier run was forced, and has stopped after its raise. A PD cannot ask its
+    /// peers to compare all rows, so an automatic return leaves that to the operator.
+    fn owes_comparison(&self, all: &Snapshot) -> bool {
+        self.clusters.pd.is_none() && all.statuses[&self.cluster].facts.must_compare_all
     }
 
     /// Fences here whatever the peers have fenced meanwhile, or the rejoin would wait for it.

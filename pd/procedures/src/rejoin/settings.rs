@@ -138,7 +138,9 @@ fn how_to_grow(own: &NamespaceInfo, partitions: u32) -> String {
     let name = &own.spec.name;
     match partitions.is_multiple_of(own.spec.partitions) {
         true => {
-            format!("run `flotilla namespace split {name} --partitions {partitions} --all-clusters`")
+            format!(
+                "run `flotilla namespace split {name} --partitions {partitions} --all-clusters`"
+            )
         }
         false => "see \"Replace copies region by region\" in the manual".to_owned(),
     }

@@ -55,4 +55,17 @@ impl State {
             ),
         ])
     }
+
+    /// A forced rejoin stores this before its raise, so that any later run can finish it.
+    pub(in crate::state) fn compare_all_from(&mut self, from: Incarnation) -> crate::state::Done {
+        if let Some(reason) = self.behind() {
+            return crate::state::Done::Behind(reason);
+        }
+        self.durable_mut().schedule.compare_all_from = Some(from).filter(|it| it.0 > 0);
+        crate::state::Done::Plain
+    }
+
+    pub(in crate::state) fn must_compare_all(&self) -> bool {
+        self.schedule().compare_all_from.is_some_and(|it| it <= self.durable.meta.incarnation)
+    }
 }

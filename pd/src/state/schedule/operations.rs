@@ -80,6 +80,9 @@ pub struct Schedule {
     /// The format level has risen, and an archiver may not have shown yet that it can read it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub level_has_risen: bool,
+    /// The incarnation of a forced rejoin that has not yet requested the comparison of all rows.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compare_all_from: Option<flotilla_topology::ids::Incarnation>,
     /// The staging namespaces of splits whose copy may be wrong. PD drops them instead of swapping.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub spoiled_splits: BTreeSet<NamespaceId>,

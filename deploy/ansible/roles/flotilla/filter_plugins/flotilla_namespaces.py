@@ -9,51 +9,27 @@ from typing import Any
 
 from ansible.errors import AnsibleFilterError
 
-FROM_PEERS_LEVEL = 5
-
 
 def is_bootstrapped(status: Any) -> bool:
     return not status["silent"] and all(it["map"]["namespaces"] for it in status["clusters"])
-
-
-def creation(namespace: Any, source: Any, target: Any, is_served: bool) -> list[str]:
-    """The arguments that create a namespace of the map `source` in the cluster of `target`."""
-    options = namespace.get("options", {})
-    replicas = max(n for n in (1, 3, 5) if n <= min(namespace["replicas"], len(target["nodes"])))
-    homes = [it["name"] for it in source.get("homes", []) if it["namespace"] == namespace["id"]]
-    rule = options.get("routing", {}).get("prefix")
-    routing = (
-        [f"--route-prefix={rule['delimiter']}", f"--route-parts={rule['parts']}"] if rule else []
-    )
-    loads = is_served and target.get("level", 1) >= FROM_PEERS_LEVEL
-    return [
-        *("namespace", "create", f"--cluster={target['name']}", "--synced"),
-        f"--partitions={namespace['partitions']}",
-        f"--replicas={replicas}",
-        f"--publish={options.get('publish', 'local')}",
-        *(["--colocated"] if options.get("colocated") else []),
-        *(["--from-peers"] if loads else []),
-        *routing,
-        *(f"--home={home}" for home in homes),
-        *("--", namespace["name"]),
-    ]
 
 
 def namespace_commands(status: Any, may_enable_sync: bool, declared: list[str]) -> list[list[str]]:
     """The arguments of each `flotilla` command to run."""
     maps = [cluster["map"] for cluster in status["clusters"]]
     # The staging namespace of a split belongs to its cluster alone.
-    copies = [(it, map_) for map_ in maps for it in map_["namespaces"] if "split" not in it]
-    synced = {it["name"]: (it, map_) for it, map_ in copies if it["synced"]}
+    copies = [it for map_ in maps for it in map_["namespaces"] if "split" not in it]
+    synced = dict.fromkeys(it["name"] for it in copies if it["synced"])
     # A database that only the new cluster has is created empty elsewhere, which ends its loading.
-    served = {it["name"] for it, _ in copies if not it.get("from_peers")}
-    # `namespace apply` copies these, with their size limits.
+    served = {it["name"] for it in copies if not it.get("from_peers")}
+    # `namespace apply` copies these, with their declared size limits.
     applied = served.intersection(declared)
     commands, creations = [], []
     for target in maps:
         there = {it["name"]: it["synced"] for it in target["namespaces"]}
         missing = [name for name in synced if name not in there and name not in applied]
-        creations += [creation(*synced[name], target, name in served) for name in missing]
+        create = ["namespace", "create", f"--cluster={target['name']}", "--like-peers", "--"]
+        creations += [[*create, name] for name in missing]
         unsynced = [name for name in synced if name in there and not there[name]]
         if unsynced and not may_enable_sync:
             raise AnsibleFilterError(

@@ -85,6 +85,10 @@ impl Advice {
                 false => (Advice::Stop(Obstacle::Silent), why),
             };
         }
+        if let Some(at) = statuses.iter().find(|it| it.facts.must_compare_all) {
+            let why = format!("a forced rejoin of `{}` has not compared all rows", at.map.name);
+            return (Advice::Take(Step::Rejoin(at.map.name.clone())), why);
+        }
         let found = statuses.iter().filter_map(Advice::of_cluster);
         let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
         let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
