@@ -104,13 +104,15 @@ impl Regions<'_> {
         })
     }
 
-    /// Whether a standby could take over from a home that finds that none could. That is the first
+    /// Whether a standby could take over from a home that hears no majority. That is the first
     /// sign of the home's isolation, before its lease expires.
     fn may_have_isolated_home(&self) -> bool {
         self.namespaces(|info| info.spec.synced).into_iter().any(|namespace| {
             self.home(namespace).map(|known| known.home.cluster).is_some_and(|home| {
                 let own = self.facts.get(&home);
+                let lacks_majority = own.is_some_and(|own| !own.absent_voters.is_empty());
                 own.is_some_and(|own| !own.protected.iter().any(|it| it == namespace))
+                    && lacks_majority
                     && self.is_protected(home, namespace)
                     && !self.is_alone(namespace)
             })

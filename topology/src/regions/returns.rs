@@ -35,7 +35,11 @@ impl Regions<'_> {
             return Steps::Do(None, None);
         }
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
+        // A failover is in the map before the groups report whom it has cut off.
+        let mut assignments =
+            self.others(id).filter(|it| it.has_fenced(id)).flat_map(|it| &it.map.homes);
         let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
+            || assignments.any(|it| it.failed_over_from == Some(id))
             || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
         Steps::Do(
             start,

@@ -1,7 +1,7 @@
 //! What an automatic takeover may move, and what it must leave alone.
 
 use crate::failover::damaged_members::automatic;
-use crate::harness::{Demo, Redis, alone, busy, eventually, output_text};
+use crate::harness::{Demo, Redis, alone, busy, ensure, eventually, output_text};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use std::path::Path;

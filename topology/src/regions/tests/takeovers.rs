@@ -456,19 +456,21 @@ fn a_lost_region_explains_the_problems_that_name_it_and_none_with_a_third_one() 
 #[test]
 fn the_first_signs_of_an_isolated_home_need_no_repair() {
     for troubled in 0..2 {
-        let step = |protected: [bool; 2], is_regional: bool| {
+        let step = |protected: [bool; 2], is_regional: bool, is_unheard: bool| {
             let mut all = automatic();
             for (at, is_protected) in all.iter_mut().zip(protected) {
                 at.facts.protected.extend(is_protected.then(|| "jobs".to_owned()));
             }
+            all[0].facts.absent_voters.extend(is_unheard.then(|| "west".to_owned()));
             all[troubled].problems = vec!["trouble".into()];
             all[troubled].facts.region_problems.extend(is_regional.then_some(0_usize));
             summary(&[&all[0], &all[1]]).step
         };
-        assert_eq!(step([false, true], true), NextStep::Wait);
-        assert_eq!(step([false, true], false), NextStep::Repair);
-        assert_eq!(step([false, false], true), NextStep::Repair);
-        assert_eq!(step([true, true], true), NextStep::Repair);
+        assert_eq!(step([false, true], true, true), NextStep::Wait);
+        assert_eq!(step([false, true], true, false), NextStep::Repair);
+        assert_eq!(step([false, true], false, true), NextStep::Repair);
+        assert_eq!(step([false, false], true, true), NextStep::Repair);
+        assert_eq!(step([true, true], true, true), NextStep::Repair);
     }
 }
 
@@ -510,8 +512,8 @@ fn a_namespace_that_its_home_lacks_may_have_been_dropped_on_purpose() {
 #[test]
 fn a_home_that_waits_for_a_lost_third_region_is_advised_to_fence_it() {
     let north = PeerCluster { id: NORTH, name: "north".into(), ..Default::default() };
-    let fence = "Bring `north` back. If it is lost, run `flotilla link fence north --cluster west` to \
-                 go on with `east`.";
+    let fence = "Bring `north` back. If it is lost, run `flotilla link fence north --cluster west` \
+                 to go on with `east`.";
     let [mut east, mut west] = replaced();
     west.facts.unconfirmed = vec!["jobs".into()];
     [&mut east, &mut west].into_iter().for_each(|it| it.map.peers.push(north.clone()));
@@ -524,4 +526,14 @@ fn a_home_that_waits_for_a_lost_third_region_is_advised_to_fence_it() {
     west.facts.incomplete = vec![IncompleteGroup::new(GROUP, false)];
     [&mut east, &mut west].into_iter().for_each(|it| it.map.peers.push(north.clone()));
     assert_eq!(advice(&[&east, &west]), fence);
+}
+
+#[test]
+fn a_failover_that_the_groups_have_yet_to_report_is_followed_by_a_failback() {
+    let [mut east, mut west] = replaced();
+    west.facts.expected_returns.clear();
+    health(&mut west).homes[0].cut_off.clear();
+    health(&mut east).homes.clear();
+    let action = Regions::of([&east, &west]).crises().remove(0).remedy.action;
+    assert_eq!(action, Some(Action::Failback("east".into())));
 }
