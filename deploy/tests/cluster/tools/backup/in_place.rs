@@ -3,8 +3,8 @@
 use super::archive::{caught_up, follow, wait_until_restorable};
 use super::data::{Writers, assert_same, contents, contents_matching, fill_every_type};
 use crate::harness::{
-    Demo, LEVEL_UNKNOWN, Node, Process, Redis, TIMEOUT, binary, busy, flotilla, json, light,
-    metric, moment, output_text, path, refused, select, send,
+    Demo, LEVEL_UNKNOWN, Node, Process, Redis, TIMEOUT, binary, busy, ensure, eventually, flotilla,
+    json, light, metric, moment, output_text, path, refused, select, send,
 };
 use serde_json::Value as Json;
 use std::io::{Read, Write};
@@ -433,6 +433,11 @@ pub fn rebuild_all_regions(shell: &Shell) {
     send(&mut lost.redis("paris", 0), "FT.CREATE i ON HASH SCHEMA f2 TAG");
     send(&mut lost.redis("paris", 0), "ACL SETUSER app on >secret ~app:* +@read");
     lost.verify_equal();
+    // PD copies libraries by itself, and `verify` compares only keys.
+    eventually("the library of `jobs` has followed its data", || {
+        let libraries = send(&mut select(lost.redis("paris", 0), "jobs"), "FUNCTION LIST");
+        ensure(libraries.contains("answer"), libraries)
+    });
     let (all, synced) = (["default", "jobs", "cache"], ["default", "jobs"]);
     let expected = [everything(&lost, "paris", &all), everything(&lost, "paris", &synced)];
     let line = "flotilla backup --cluster paris --out s3://backups/paris --follow";
