@@ -50,7 +50,7 @@ pub use load::ClosedGates;
 pub use load::{GroupLoad, LongScript, NodeDisk, NodeLoad};
 pub use mixed_slots::{MixedCount, MixedSlots};
 #[doc(hidden)]
-pub use new_copies::{CopyStep, CopyUse, CopyUseRequest, model_copy};
+pub use new_copies::{CopyStep, CopyUse, CopyUseRequest};
 pub use operations::{
     Operation, OperationKind, OperationState, Placement, PlacementRules, ReplicaMove, SchedulePlan,
     ScheduleRequest, ScheduleStatus,

@@ -27,6 +27,9 @@ pub mod policy;
 #[doc(hidden)]
 pub mod features;
 
+#[doc(hidden)]
+pub mod inheritance;
+
 pub mod database;
 
 pub mod duration;

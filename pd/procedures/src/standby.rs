@@ -3,8 +3,9 @@
 use crate::clusters::{Snapshot, name_at};
 use crate::rejoin::rewind;
 use crate::room::lack_of_room;
-use flotilla_topology::api::{HomeState, NamespaceInfo, PdRequest, Status, model_copy};
+use flotilla_topology::api::{HomeState, NamespaceInfo, PdRequest, Status};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::inheritance::model_copy;
 use flotilla_topology::regions::Defect;
 use std::collections::BTreeMap;
 

@@ -2,9 +2,10 @@
 
 use super::Definitions;
 use crate::state::{Input, NewCopyInput, PeerDatabases};
-use flotilla_topology::api::{Standing, Status, model_copy};
+use flotilla_topology::api::{Standing, Status};
 use flotilla_topology::database::database_number;
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::inheritance::model_copy;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,9 +2,10 @@
 
 use super::remedy::Steps;
 use super::{Action, Defect, Question, Regions, Remedy};
-use crate::api::{ClusterStatus, HomeState, model_copy};
+use crate::api::{ClusterStatus, HomeState};
 use crate::database::{expand_name, join_names};
 use crate::ids::ClusterId;
+use crate::inheritance::model_copy;
 use serde::Serialize;
 use std::collections::BTreeSet;
 

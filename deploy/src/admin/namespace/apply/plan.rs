@@ -10,11 +10,12 @@ use super::PARTITIONS_DEFAULT;
 use flotilla_failover::status::NamespaceStatus;
 use flotilla_procedures::clusters::Snapshot;
 use flotilla_topology::Site;
-use flotilla_topology::api::{ClusterMap, MaxSize, NamespaceInfo, NamespaceSpec, model_copy};
+use flotilla_topology::api::{ClusterMap, MaxSize, NamespaceInfo, NamespaceSpec};
 use flotilla_topology::database::database_number;
 use flotilla_topology::features::Feature;
 use flotilla_topology::file::namespace::{Failover, Namespace};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::inheritance::model_copy;
 use flotilla_topology::policy::{NamespaceOptions, PublishScope, SizeLimit};
 use flotilla_topology::units::format_size;
 
