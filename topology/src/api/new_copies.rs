@@ -29,6 +29,7 @@ pub struct CopyUseRequest {
 }
 
 /// The answer to a [`CopyUseRequest`].
+#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CopyUse {
