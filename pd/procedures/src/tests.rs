@@ -459,7 +459,8 @@ fn a_wiped_cluster_creates_the_namespaces_whose_automatic_home_is_elsewhere() {
     };
     let creates = |replicas: u8, home: &str| {
         let spec = NamespaceSpec { name: "jobs".into(), partitions: 1, replicas, synced: true };
-        let (options, home) = (NamespaceOptions::COLOCATED, home.to_owned());
+        let (mut options, home) = (NamespaceOptions::COLOCATED, home.to_owned());
+        options.from_peers = true;
         vec![("jobs".to_owned(), PdRequest::CreateHomeNamespace { spec, options, home })]
     };
     assert_eq!(missing(|_| ()), creates(3, "west"));

@@ -113,20 +113,23 @@ fn short_scripts_count_towards_the_time_limit_of_a_transaction() {
 #[test]
 fn a_call_counts_once_if_only_the_leader_sees_its_mixed_slots() {
     let get = "for _, key in ipairs(ARGV) do redis.call('get', key) end";
-    for (synced, body, keys, expected) in [
-        (false, get, "1 a a {a}x", 0),
-        (false, get, "0", 0),
-        (false, get, "2 a b a b", 0),
-        (false, get, "1 a b c", 1),
-        (false, get, "0 a", 1),
-        (false, "return redis.call('dbsize')", "1 a", 1),
-        (true, get, "1 a b", 0),
+    for (body, keys, expected) in [
+        (get, "1 a a {a}x", 0),
+        (get, "0", 0),
+        (get, "2 a b a b", 0),
+        (get, "1 a b c", 1),
+        (get, "0 a", 1),
+        ("return redis.call('dbsize')", "1 a", 1),
     ] {
-        let mut solo = Solo::new(synced);
+        let mut solo = Solo::new(false);
         eval(&mut solo, body, keys);
         let counted: u64 = solo.leader.mixed_scripts.take().values().sum();
         assert_eq!(counted, expected, "{body} {keys}");
     }
+    let mut synced = Solo::new(true);
+    assert!(eval(&mut synced, get, "1 a b").starts_with("-CROSSSLOT"));
+    let counted = Vec::from_iter(synced.leader.mixed_scripts.take());
+    assert_eq!(counted, [(flotilla_topology::api::MixedSlots::REFUSED, 1)]);
 }
 
 #[test]
