@@ -24,13 +24,15 @@ use crate::proposer::JobId;
 use crate::sync::full::import_request::StateStep;
 use flotilla_eval::StreamWait;
 use flotilla_eval::admission::adds_data;
+use flotilla_eval::search::Call;
 use flotilla_model::Type;
 use flotilla_model::view::Rows;
-use flotilla_protocol::command::{Command, Family, Flags, Id};
+use flotilla_protocol::command::{Command, Family, Flags, Id, subcommand};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::policy::DiskLevel;
 use flotilla_topology::refusal;
 use flotilla_topology::regions::Gate;
+use flotilla_topology::slot::{Slot, SlotRange};
 use std::io;
 
 /// The kinds of work that some gate tells apart.
@@ -40,6 +42,8 @@ enum WorkClass {
     Read,
     /// It adds data but writes no key, as `FT.CREATE` does.
     Definition,
+    /// A client changes libraries or indexes. Such a command also has one of the classes above.
+    OwnDefinition,
     /// It writes keys and cannot add data, as `DEL` does.
     Write,
     GrowingWrite,
@@ -120,6 +124,7 @@ impl Closure {
             //                  staged frozen restore loading away opening lease  voters own    half quarter
             Read            => [Later, Later, No,     Yes,    Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
             Definition      => [Later, Later, No,     Yes,    Yes, Yes,    Yes,   No,    Later, Yes, Yes],
+            OwnDefinition   => [Later, Later, No,     Later,  Yes, Yes,    Yes,   Yes,   Yes,   Yes, Yes],
             Write           => [Later, Later, No,     Later,  No,  Later,  No,    Yes,   Yes,   Yes, Yes],
             GrowingWrite    => [Later, Later, No,     Later,  No,  Later,  No,    No,    Later, Yes, Yes],
             Script          => [Later, Later, No,     Yes,    Yes, Later,  Yes,   Yes,   Later, Yes, Yes],
@@ -221,6 +226,19 @@ impl WorkClass {
             (false, true) => WorkClass::Definition,
             (false, false) => WorkClass::Read,
         }
+    }
+
+    /// The classes of a command in a group with these slots. Clients change definitions in the group
+    /// of slot 0, and the other groups copy them from there.
+    fn all_of(command: &Command, slots: SlotRange) -> impl Iterator<Item = WorkClass> + Clone {
+        let defines = match command.spec.id {
+            Id::Function => {
+                subcommand(Id::Function, &command.args).is_ok_and(|it| it.flags.has(Flags::WRITE))
+            }
+            _ => Call::is_create(command),
+        };
+        let own = (defines && slots.first == Slot(0)).then_some(WorkClass::OwnDefinition);
+        std::iter::once(WorkClass::of_command(command)).chain(own)
     }
 
     /// A batch is decoded only if that can change the answer.
@@ -350,7 +368,11 @@ impl Leader {
     ) -> Admission {
         match self.gates() {
             Gates::OPEN => Admission::Evaluate,
-            gates => self.record(at, gates.decide(commands.into_iter().map(WorkClass::of_command))),
+            gates => {
+                let slots = self.context.slots;
+                let classes = commands.into_iter().flat_map(|it| WorkClass::all_of(it, slots));
+                self.record(at, gates.decide(classes))
+            }
         }
     }
 

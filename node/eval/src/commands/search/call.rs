@@ -58,6 +58,11 @@ pub enum Call<'a> {
 }
 
 impl Call<'_> {
+    /// Whether a group's command is a [`Call::Create`].
+    pub fn is_create(command: &Command) -> bool {
+        command.spec.id == Id::FtCreate && command.args.get(1).is_some_and(|it| it == "create")
+    }
+
     /// The command that a group executes. Only `FT.DROPINDEX` writes keys, which a cluster that is
     /// not the namespace's home refuses.
     pub fn command(self) -> Command {

@@ -1,5 +1,6 @@
 //! What a real leader does with each kind of work behind each closed gate.
 
+use crate::context::GroupContext;
 use crate::leader::Work;
 use crate::leader::blocking::{WAIT_MAX, Wait, WaitResult};
 use crate::leader::home::LeaseState;
@@ -20,6 +21,8 @@ use flotilla_topology::ids::Epoch;
 use flotilla_topology::policy::DiskLevel::{AboveReserve, BelowHalf, BelowQuarter, BelowReserve};
 use flotilla_topology::policy::KeyspaceEvents;
 use flotilla_topology::refusal;
+use flotilla_topology::slot::SlotRange;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
@@ -119,6 +122,15 @@ fn submit(solo: &mut Solo, work: &str) -> char {
             let Ok(Request::Create(definition)) = parsed else { panic!("{parsed:?}") };
             exec(solo, Call::Create(&definition).command())
         }
+        "peer's index" => exec(solo, Call::Follow("x".into(), Vec::new()).command()),
+        "peer's library" => {
+            exec(solo, Command { args: words("function follow x"), ..command("FUNCTION DUMP") })
+        }
+        "copied library" => {
+            let slots = SlotRange::partition(1, 2);
+            solo.leader.context = Arc::new(GroupContext { slots, ..*solo.context });
+            exec(solo, command("FUNCTION RESTORE x FLUSH"))
+        }
         "MULTI GET" => ask(solo, Ask::Transact(multi(Vec::new(), &["GET k"]))),
         "MULTI DEL SET" => ask(solo, Ask::Transact(multi(Vec::new(), &["DEL k", "SET j v"]))),
         "WATCH" => ask(solo, Ask::Watch(words("k"))),
@@ -156,7 +168,12 @@ work            open staged frozen restore loading opening standby awaited lost 
 GET k           .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
 DEL k           .    n      n      L       n       n       R       n       T    N      .   .     .      .        .
 SET k v         .    n      n      L       n       n       R       n       T    N      .   n     D      D        D
-FT.CREATE       .    n      n      L       .       .       .       .       .    .      .   n     D      D        D
+FT.CREATE       .    n      n      L       n       .       .       .       .    .      .   n     D      D        D
+peer's index    .    n      n      L       .       .       .       .       .    .      .   n     D      D        D
+FUNCTION LOAD x .    n      n      L       n       .       .       .       .    .      .   .     .      .        .
+FUNCTION DUMP   .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+peer's library  .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
+copied library  .    n      n      L       .       .       .       .       .    .      .   .     .      .        .
 EVAL_RO         .    n      n      L       L       .       .       .       .    .      .   .     .      .        .
 EVAL            .    n      n      L       L       n       .       n       .    .      .   n     .      .        .
 forwarded EVAL  .    n      n      L       L       n       R       n       T    N      .   n     .      .        .
