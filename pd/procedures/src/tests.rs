@@ -441,9 +441,10 @@ fn a_wiped_cluster_creates_the_namespaces_whose_automatic_home_is_elsewhere() {
         let mut policy = FailoverPolicy::default();
         policy.automatic = true;
         all.at(WEST).facts.failover.insert("jobs".into(), policy);
-        let jobs = &mut all.at(WEST).map.namespaces[0];
-        jobs.spec.replicas = 3;
-        jobs.options.colocated = true;
+        for peer in [WEST, NORTH] {
+            let jobs = &mut all.at(peer).map.namespaces[0];
+            (jobs.spec.replicas, jobs.options.colocated) = (3, true);
+        }
         let east = &mut all.at(EAST).map;
         east.namespaces[0].spec.name = "other".into();
         east.homes.clear();
@@ -475,7 +476,14 @@ fn a_wiped_cluster_creates_the_namespaces_whose_automatic_home_is_elsewhere() {
             missing(|all| all.at(WEST).facts.failover.get_mut("jobs").unwrap().automatic = false),
         ),
         ("not expected", missing(|all| all.at(WEST).facts.expected_returns.clear())),
-        ("not synced", missing(|all| all.at(WEST).map.namespaces[0].spec.synced = false)),
+        (
+            "not synced",
+            missing(|all| {
+                for peer in [WEST, NORTH] {
+                    all.at(peer).map.namespaces[0].spec.synced = false;
+                }
+            }),
+        ),
         (
             "own home",
             missing(|all| all.assign(WEST, Home { epoch: 6, cluster: EAST }, HomeState::ReadOnly)),

@@ -137,10 +137,11 @@ async fn syncers_are_given_groups_and_learners_are_published() {
     let mut config = world.config("pd");
     config.topology = Some(two_clusters(&world));
     let pd = start(config).await;
-    let born = world.three_nodes(&[&pd]).await;
-    assert!(born.namespaces[0].spec.synced && born.peers[0].name == "west");
+    world.three_nodes(&[&pd]).await;
     let s1 = world.client(&[&pd], Role::Syncer, "s1");
     let mut map = s1.watch_map();
+    let born = with_databases(&mut map).await;
+    assert!(born.namespaces[0].spec.synced && born.peers[0].name == "west");
     register_syncer(&s1, "s1").await;
     let (version, first) = assignments(&s1, "s1", 0).await;
     assert_eq!(first.len(), 4);

@@ -102,7 +102,8 @@ async fn both_directions_of_a_link_are_shown() {
         let n1 = world.client_of(cluster, &[pd], Role::Node, "n1");
         let mut info = node("n1");
         info.datacenter = if cluster == EAST { "east".into() } else { "west".into() };
-        let map = register_node(&n1, info).await.unwrap();
+        register_node(&n1, info).await.unwrap();
+        let map = with_databases(&mut n1.watch_map()).await;
         let s1 = world.client_of(cluster, &[pd], Role::Syncer, "s1");
         let syncer = flotilla_topology::api::SyncerInfo {
             name: "s1".into(),

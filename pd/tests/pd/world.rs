@@ -134,6 +134,11 @@ pub async fn until(
     within(what, so).await.unwrap().clone().unwrap()
 }
 
+/// A PD with peers asks them before it creates its databases.
+pub async fn with_databases(map: &mut watch::Receiver<Option<Arc<ClusterMap>>>) -> Arc<ClusterMap> {
+    until("the databases", map, |map| !map.namespaces.is_empty()).await
+}
+
 pub fn node(name: &str) -> NodeInfo {
     let at = |port: u16| format!("127.0.0.1:{port}");
     NodeInfo {
