@@ -3,7 +3,8 @@
 //!
 //! Keys come in pairs that share a slot, so that a write can rename a key or move an element. A
 //! pair has one write in flight at most, and the model replays its writes in that order:
-//! * An acknowledged write is applied, and a refused one is not.
+//! * An acknowledged write is applied, and a refused one is not. Neither is one whose reply says
+//!   that it has found nothing to change, such as 0 for `PEXPIREAT`.
 //! * A write with an unknown outcome is applied as a whole or not at all. It is the pair's last.
 //! * A client reads a pair before it writes, and leaves it alone unless its region shows all
 //!   earlier writes. A later write therefore hides no loss.

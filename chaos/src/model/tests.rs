@@ -329,3 +329,20 @@ fn only_finished_files_and_possibly_acknowledged_records_are_applied() {
     assert_eq!((files.len(), copies.len()), (2, 1));
     assert_eq!(std::fs::read_to_string(&copies[0]).unwrap(), kept);
 }
+
+#[test]
+fn only_a_reply_that_rules_out_a_change_voids_a_write() {
+    use crate::resp::Value::{Array, Int, Nil};
+    for (name, reply, expected) in [
+        ("PEXPIREAT", Int(0), true),
+        ("PEXPIREAT", Int(1), false),
+        ("LPOP", Nil, true),
+        ("HPERSIST", Array(vec![Int(-2)]), true),
+        ("HPERSIST", Array(vec![Int(1)]), false),
+        ("INCRBY", Int(0), false),
+        ("HSET", Int(0), false),
+    ] {
+        let found = super::workload::found_nothing(&[name.to_owned()], &reply);
+        assert_eq!(found, expected, "{name} {reply:?}");
+    }
+}

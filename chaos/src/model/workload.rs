@@ -142,11 +142,14 @@ impl Workload {
         let begun = self.model.lock().begin((pair, region), basis, self.now_ms());
         let Some(commands) = begun else { return Ok(false) };
         let result = send(client, &commands).await;
-        let outcome =
-            result.as_ref().map_or_else(|(it, _)| *it, |()| Outcome::Acknowledged(basis.0));
+        let outcome = match &result {
+            Ok(true) => Outcome::Acknowledged(basis.0),
+            Ok(false) => Outcome::Refused,
+            Err((outcome, _)) => *outcome,
+        };
         self.model.lock().finish(pair, outcome, self.now_ms());
         match result {
-            Ok(()) => Ok(true),
+            Ok(_) => Ok(true),
             Err((_, error)) => bail!("{commands:?} in {}: {error}", self.regions[region]),
         }
     }
@@ -239,8 +242,22 @@ impl Workload {
     }
 }
 
-/// Sends one command, or several as a transaction. A failure comes with its outcome.
-async fn send(client: &mut Client, commands: &[Vec<String>]) -> Result<(), (Outcome, String)> {
+/// Whether a reply tells the client that its command has found nothing to change. A rewind can
+/// remove the key between a client's read and its write, since a port holds the write meanwhile.
+pub(super) fn found_nothing(command: &[String], reply: &Value) -> bool {
+    match (command[0].as_str(), reply) {
+        ("HDEL" | "SREM" | "ZREM" | "LREM" | "XDEL" | "SMOVE", Value::Int(0)) => true,
+        ("DEL" | "PERSIST" | "PEXPIREAT", Value::Int(0)) => true,
+        ("GETDEL" | "LPOP" | "LMOVE", Value::Nil) => true,
+        ("ZPOPMIN", Value::Array(popped)) => popped.is_empty(),
+        ("HPERSIST" | "HPEXPIREAT", Value::Array(fields)) => matches!(fields[..], [Value::Int(-2)]),
+        _ => false,
+    }
+}
+
+/// Sends one command, or several as a transaction, and returns whether that may have changed a key.
+/// A failure comes with its outcome.
+async fn send(client: &mut Client, commands: &[Vec<String>]) -> Result<bool, (Outcome, String)> {
     let mut commands = commands.to_vec();
     if commands.len() > 1 {
         // After a refused `MULTI`, the commands would run one by one.
@@ -257,6 +274,9 @@ async fn send(client: &mut Client, commands: &[Vec<String>]) -> Result<(), (Outc
         Some(Value::Array(replies)) if replies.iter().any(is_error) => {
             Err((Outcome::Unexpected, format!("{replies:?}")))
         }
-        _ => Ok(()),
+        Some(Value::Array(replies)) if commands.len() > 1 => {
+            Ok(!commands.iter().zip(&replies).all(|(command, it)| found_nothing(command, it)))
+        }
+        reply => Ok(!reply.is_some_and(|it| found_nothing(&commands[0], &it))),
     }
 }
