@@ -111,6 +111,14 @@ async fn apply(
     for step in &plan.steps {
         let line = step.describe(&clusters.name(step.cluster));
         report.print(&line);
+        if matches!(step.action, Action::Update(Setting::Colocated(false))) {
+            // PD names the requests that will be refused.
+            let (name, colocated) = (step.namespace.clone(), Some(false));
+            let request =
+                PdRequest::ConfigureNamespace { name, colocated, publish: None, dry_run: true };
+            let (effects, _) = clusters.pds(step.cluster)?.operate(request).await?;
+            effects.iter().for_each(|effect| report.print(&format!("  {effect}")));
+        }
         if !args.dry_run {
             let done = execute(step, clusters, deadline, &mut report).await;
             done.with_context(|| format!("cannot {line}"))?;

@@ -1,6 +1,6 @@
 //! `flotilla namespace apply`.
 
-use crate::harness::{Demo, light, output_text};
+use crate::harness::{Demo, ensure, eventually, light, output_text, select};
 use serde_json::{Value as Json, json};
 
 const DECLARED: &str = r#"
@@ -44,4 +44,24 @@ fn declared_namespaces_are_created_once_and_later_changes_are_only_reported() {
     for part in ["orders east --auto", "--max-size 1073741824 --cluster west", "`west` lacks it"] {
         assert!(report.to_string().contains(part), "{part}: {report}");
     }
+}
+
+#[test]
+fn an_update_that_ends_colocation_names_the_requests_that_need_it() {
+    let _machine = light();
+    let demo = Demo::start_colocated(&["--rtt", "5ms", "--nodes", "1"]);
+    let topology = std::fs::read_to_string(demo.config("east-topology")).unwrap();
+    let file = demo.file("declared.toml").display().to_string();
+    let declared = "[[namespace]]\nname = \"1\"\npartitions = 1\ncolocated = false\n";
+    std::fs::write(&file, topology + declared).unwrap();
+    let mut east = select(demo.redis("east", 0), "1");
+    east.becomes(&["SET", "a", "v"], "OK");
+    east.call(&["RENAME", "a", "b"]);
+    eventually("the plan names RENAME", || {
+        let plan = demo.does(&["namespace", "apply", &file, "--update", "--dry-run"]);
+        ensure(plan.contains("(RENAME 1)"), plan)
+    });
+    demo.does(&["namespace", "apply", &file, "--update"]);
+    let map = demo.status_of("west").map;
+    assert!(!map.namespace_named("1").unwrap().options.colocated);
 }
