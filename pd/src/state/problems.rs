@@ -436,7 +436,9 @@ impl State {
             let is_fenced = RefusalKind::of(&detail) == Some(RefusalKind::Fenced);
             let can_load = RefusalKind::of(&detail) == Some(RefusalKind::NoNamespace)
                 && self.map.peer_levels.get(&peer).is_some_and(|it| it.has(Feature::NewCopies));
-            let advice = if can_load { ", with --from-peers if it has data" } else { "" };
+            let advice = name.filter(|_| can_load).map_or_else(String::new, |name| {
+                format!(", with `flotilla namespace create NAME --like-peers --cluster {name}`")
+            });
             self.push_of_peer(
                 lines,
                 (peer, Topic::Links),

@@ -39,6 +39,8 @@ pub enum Obstacle {
     Split,
     /// A returning region runs a release that cannot read its peers' values.
     TooOld,
+    /// A region lacks a synced namespace without a home. It may have been dropped on purpose.
+    Missing,
 }
 
 impl Obstacle {
@@ -52,6 +54,7 @@ impl Obstacle {
             Obstacle::Paused => (exit::FAILED, "an operator has paused a link"),
             Obstacle::NoTakeover => (exit::FAILED, "no standby has taken over"),
             Obstacle::TooOld => (exit::FAILED, "a region must be upgraded first"),
+            Obstacle::Missing => (exit::FAILED, "a namespace must be created or dropped first"),
             Obstacle::Split => (exit::FAILED, "a split needs attention"),
         };
         Exit::error(code, format!("stopped, because {reason}: {why}"))
@@ -90,6 +93,8 @@ impl Advice {
             return (Advice::Take(Step::Rejoin(at.map.name.clone())), why);
         }
         let found = statuses.iter().filter_map(Advice::of_cluster);
+        let missing = missing_copy(statuses, &regions);
+        let found = found.chain(missing.map(|why| (Advice::Stop(Obstacle::Missing), why)));
         let worst = found.min_by_key(|(advice, _)| *advice == Advice::Wait);
         let unready = || statuses.iter().find_map(|it| unready_copy(it, &regions));
         let worst = worst.or_else(|| unready().map(|why| (Advice::Wait, why)));
@@ -150,6 +155,25 @@ fn work_in_progress(at: &Status) -> Vec<String> {
         parts.push(format!("running full syncs from `{}`: {syncs}", at.map.name));
     }
     parts
+}
+
+/// A synced namespace without a home whose link is refused, because the peer lacks it.
+fn missing_copy(statuses: &[Status], regions: &Regions<'_>) -> Option<String> {
+    statuses.iter().find_map(|at| {
+        let mut refused =
+            at.links.iter().filter(|it| it.refusal() == Some(RefusalKind::NoNamespace));
+        refused.find_map(|link| {
+            let name = &at.map.namespace(at.map.group(link.group)?.namespace)?.spec.name;
+            let peer = &statuses.iter().find(|it| it.map.cluster == link.peer)?.map;
+            (regions.home(name).is_none() && peer.namespace_named(name).is_none()).then(|| {
+                format!(
+                    "`{0}` lacks `{name}`: run `flotilla namespace create {name} --like-peers \
+                     --cluster {0}`, or drop it in `{1}`",
+                    peer.name, at.map.name
+                )
+            })
+        })
+    })
 }
 
 /// A home that is still opening, or a standby that is still being filled. Neither is a problem yet.
