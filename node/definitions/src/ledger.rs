@@ -128,6 +128,21 @@ impl Ledger {
         self.trim();
     }
 
+    /// As [`Ledger::record`], and also forgets that a peer had what has changed.
+    pub fn record_own(&mut self, before: &Contents, after: &Contents, now_ms: u64) {
+        for (name, version) in &mut self.versions {
+            if version.value != after.get(name).copied() {
+                version.shared_ms = 0;
+            }
+        }
+        self.record(before, after, now_ms);
+    }
+
+    /// Whether a peer had each version, provided that [`Ledger::record_own`] has the changes.
+    pub fn is_all_shared(&self) -> bool {
+        self.versions.values().all(|it| it.shared_ms != 0)
+    }
+
     /// Records deletions without a time, which other clusters neither follow nor undo.
     pub fn record_reset(&mut self, before: &Contents) {
         self.versions.extend(before.keys().map(|name| (name.clone(), Version::default())));

@@ -48,6 +48,8 @@ pub struct LocalCopy<'a> {
     pub cluster: ClusterId,
     /// The copy as it was found.
     pub info: &'a NamespaceInfo,
+    /// Whether a peer will fill its replacement, and so bring back what it has taken from there.
+    pub is_refilled: bool,
 }
 
 impl LocalCopy<'_> {
@@ -73,7 +75,7 @@ impl LocalCopy<'_> {
     }
 
     async fn close_and_replace(&self, new: &NamespaceInfo) -> anyhow::Result<()> {
-        let LocalCopy { clusters, cluster, info } = *self;
+        let LocalCopy { clusters, cluster, info, .. } = *self;
         let (nodes, name) = (NodeClients::new(clusters.tls(cluster)?), &info.spec.name);
         poll_until(Instant::now() + SETTLE_MAX, POLL_INTERVAL, async || {
             let map = clusters.status(cluster).await?.cluster.map;
@@ -114,10 +116,15 @@ impl LocalCopy<'_> {
                 Ok(all) if all.contains(&CopyUse::Used) => {
                     bail!(Irreplaceable("it has taken writes".to_owned()))
                 }
+                Ok(all) if all.contains(&CopyUse::Configured) && !self.is_refilled => {
+                    bail!(Irreplaceable(
+                        "it has functions, indexes or notify-keyspace-events".to_owned()
+                    ))
+                }
                 Ok(all) if all.contains(&CopyUse::OlderMap) => {
                     anyhow::anyhow!("a node of group {} has an old map", group.id)
                 }
-                Ok(all) if all.contains(&CopyUse::Unused) => continue,
+                Ok(all) if all.iter().any(|it| *it != CopyUse::NotLeader) => continue,
                 Ok(_) => anyhow::anyhow!("group {} has no leader", group.id),
                 Err(error) => error,
             };

@@ -39,6 +39,9 @@ pub enum CopyUse {
     NotLeader,
     /// The group has no key, tombstone or definition, and no earlier write can still add one.
     Unused,
+    /// The same, except for `notify-keyspace-events`, and definitions that came from a peer or
+    /// from the first group.
+    Configured,
     /// It has one.
     Used,
 }

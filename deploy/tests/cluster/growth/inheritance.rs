@@ -10,6 +10,8 @@ use std::time::Duration;
 const PARTITIONS: usize = 2;
 const KEYS: usize = 200;
 const TWO_REGIONS: &str = "--nodes 1 --rtt 10ms";
+const LIBRARY: &str = "#!lua name=one\nredis.register_function{function_name='one', \
+                       callback=function() return 1 end, flags={'no-writes'}}";
 
 fn settings(demo: &Demo, region: &str, name: &str) -> (u32, NamespaceOptions) {
     let map = demo.status_of(region).map;
@@ -80,12 +82,16 @@ fn a_rejoin_creates_an_unused_copy_again() {
     let demo = split_regions("");
     let diagnosis = Diagnosis(&demo);
     demo.moves_home(&words("namespace home default east"));
+    demo.redis("east", 0).becomes(&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "one");
     wipe_west_unadvised(&demo);
+    demo.redis("west", 0).becomes(&["CONFIG", "SET", "notify-keyspace-events", "Ex"], "OK");
     demo.ctl(&["resume", "east-pd"]);
+    demo.redis("west", 0).becomes_despite(&["FCALL_RO", "one", "0"], "1", &["not found"]);
     demo.status_says("`flotilla recover");
     let steps = recover(&demo);
     assert!(steps.contains("`default` is unused, and is created again"), "{steps}");
     assert_eq!(send(&mut demo.redis("west", 0), "GET kept"), "v");
+    assert_eq!(send(&mut demo.redis("west", 0), "FCALL_RO one 1 kept"), "1");
     assert_alike(&demo);
     drop(diagnosis);
     demo.stop();
@@ -199,6 +205,9 @@ fn a_copy_that_an_operator_creates_is_like_its_peer() {
     let options = "--partitions 2 --replicas 1 --route-prefix : --publish mesh --max-size 1GiB";
     demo.does(&words(&format!("namespace create jobs --synced --cluster east {options}")));
     select(demo.redis("east", 0), "jobs").becomes(&["SET", "kept", "v"], "OK");
+    let advice = "`flotilla namespace create jobs --like-peers --cluster west";
+    demo.status_says("with `flotilla namespace create NAME --like-peers --cluster west");
+    demo.refuses(&["recover", "--yes"], advice);
     let reader = read_jobs(&demo, "west");
     demo.does(&create);
     demo.wait_healthy();
@@ -261,5 +270,14 @@ fn a_rebuild_warns_of_fewer_partitions_and_can_take_those_of_the_backup() {
     assert_eq!(settings(&demo, "east", "default"), expected);
     assert_alike(&demo);
     drop(diagnosis);
+    demo.stop();
+
+    let demo = Demo::start_colocated(&words(TWO_REGIONS));
+    demo.does(&["restore", "--from", &backup, "--rebuild"]);
+    let late = output_text(&demo.tool(&["restore", "--from", &backup, "--rebuild", "--recreate"]));
+    assert!(
+        late.contains("its rebuild has begun: run `flotilla namespace split default"),
+        "{late}"
+    );
     demo.stop();
 }

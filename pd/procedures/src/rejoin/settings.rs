@@ -66,7 +66,7 @@ pub(super) async fn adopt(
     for mismatch in mismatches(snapshot, cluster) {
         let Mismatch { own, ref wanted, peer } = mismatch;
         let (name, at, partitions) = (&own.spec.name, &map.name, wanted.spec.partitions);
-        let copy = LocalCopy { clusters, cluster, info: own };
+        let copy = LocalCopy { clusters, cluster, info: own, is_refilled: true };
         let checked = match mismatch.needs_other_groups() && !report.dry_run {
             true => copy.replace(wanted).await,
             false => copy.check_unused().await,

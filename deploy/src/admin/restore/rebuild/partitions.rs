@@ -34,15 +34,19 @@ fn fullest<'s>(status: &'s Status, sizes: &[(&str, u64)]) -> Option<(&'s str, u6
 
 impl Rebuild<'_> {
     /// Warns of the copies that stay smaller, or with `recreate` gives them the backup's
-    /// partitions.
+    /// partitions. It warns of those with keys only if they were to be created again.
     pub(super) async fn match_partitions(
         &self,
         new: &[&Namespace],
         recreate: bool,
         steps: &mut Steps,
     ) -> anyhow::Result<()> {
-        for source in new {
+        for source in &self.point.namespaces {
             let (name, wanted) = (&source.name, source.partitions().len());
+            let is_new = new.iter().any(|it| it.name == *name);
+            if !is_new && !recreate {
+                continue;
+            }
             for cluster in self.holders(source) {
                 let map = cluster.map();
                 let Some(info) = with_fewer(&map, source) else { continue };
@@ -53,7 +57,10 @@ impl Rebuild<'_> {
                 let split =
                     format!("`flotilla namespace split {name} --partitions {wanted}{scope}`");
                 let has_home = self.present_home(source).is_some();
-                if !recreate {
+                if !is_new {
+                    eprintln!("warning: {fact}, and its rebuild has begun: run {split}");
+                    continue;
+                } else if !recreate {
                     let flag = if has_home { "" } else { "pass --recreate, or " };
                     eprintln!("warning: {fact}: {flag}run {split} before or after the rebuild");
                     continue;
@@ -65,7 +72,12 @@ impl Rebuild<'_> {
                 let options = &mut replacement.options;
                 (options.colocated, options.from_peers) = (false, false);
                 options.routing = source.routing;
-                let copy = LocalCopy { clusters: self.listed, cluster: map.cluster, info };
+                let copy = LocalCopy {
+                    clusters: self.listed,
+                    cluster: map.cluster,
+                    info,
+                    is_refilled: false,
+                };
                 let done = match steps.dry_run {
                     true => copy.check_unused().await,
                     false => copy.replace(&replacement).await,

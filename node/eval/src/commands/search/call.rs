@@ -163,7 +163,7 @@ fn too_many() -> Reply {
 fn change(txn: &mut Txn<'_>, old: &Catalog, new: &Catalog) -> CommandResult {
     if versions::are_kept(txn.policy, &txn.context) {
         let mut ledger = versions::read(&txn.view, Kind::Index)?;
-        ledger.record(&index_contents(old), &index_contents(new), txn.context.now_ms);
+        ledger.record_own(&index_contents(old), &index_contents(new), txn.context.now_ms);
         versions::write(&mut txn.view, Kind::Index, &ledger);
     }
     adopt(txn, new)

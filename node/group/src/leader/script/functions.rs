@@ -70,7 +70,7 @@ impl Leader {
                 None => {
                     // Loading the same code again must win against an earlier load elsewhere.
                     contents.retain(|name, _| !loaded.contains(name));
-                    ledger.record(&contents, &library_contents(&after), at.now_ms);
+                    ledger.record_own(&contents, &library_contents(&after), at.now_ms);
                 }
                 Some(update) => {
                     if !is_versioned || !ledger.apply(&contents, &update) {

@@ -128,6 +128,19 @@ mod tests {
     }
 
     #[test]
+    fn a_library_is_shared_until_a_client_gives_it_other_code() {
+        let (mut east, mut west) = (Solo::new(true), Solo::new(true));
+        let is_shared = |solo: &Solo| ledger(&solo.rows, Kind::Library).unwrap().is_all_shared();
+        load(&mut east, "a", "f");
+        pull(&mut west, &east, Kind::Library);
+        assert!(is_shared(&west) && !is_shared(&east));
+        load(&mut west, "a", "f");
+        assert!(is_shared(&west));
+        load(&mut west, "a", "g");
+        assert!(!is_shared(&west));
+    }
+
+    #[test]
     fn loading_the_same_code_again_wins_against_an_earlier_load_elsewhere() {
         let (mut east, mut west) = (Solo::new(true), Solo::new(true));
         load(&mut east, "a", "good");

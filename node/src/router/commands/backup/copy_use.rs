@@ -2,14 +2,16 @@
 
 use super::{MAP_WAIT, blocking, step};
 use crate::router::RoutingTable;
-use flotilla_group::messages::backup::{Answer, DEFINITIONS, Step};
+use flotilla_group::leader::versions::ledgers;
+use flotilla_group::messages::backup::{Answer, DEFINITIONS, DeletionNote, Step};
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
 use flotilla_topology::api::{CopyUse, CopyUseRequest};
+use flotilla_topology::slot::Slot;
 use std::io;
 
-/// Every write leaves a row of one of these kinds. A delete in a synced group leaves its key's row.
-const WRITTEN_KINDS: [u8; 4] = [keys::HEAD, DEFINITIONS, keys::PIECE, keys::INSTALL];
+/// Every write of a key leaves a row of one of these kinds. A delete in a synced group leaves its key's row.
+const WRITTEN_KINDS: [u8; 3] = [keys::HEAD, keys::PIECE, keys::INSTALL];
 
 impl RoutingTable {
     /// If the map closes the namespace, the answer `Unused` stays true while this replica leads.
@@ -30,12 +32,20 @@ impl RoutingTable {
         }
         blocking(move || {
             let rows = group.rows();
+            let has = |kind| rows.scan(keys::of_kind(kind), false).next().transpose();
             for kind in WRITTEN_KINDS {
-                if rows.scan(keys::of_kind(kind), false).next().transpose()?.is_some() {
+                if has(kind)?.is_some() {
                     return Ok(CopyUse::Used);
                 }
             }
-            Ok(CopyUse::Unused)
+            if has(DEFINITIONS)?.is_none() {
+                return Ok(CopyUse::Unused);
+            }
+            let ledgers = ledgers(&rows, request.group)?;
+            let is_copied = group.context.slots.first != Slot(0)
+                || (ledgers.libraries.is_all_shared() && ledgers.indexes.is_all_shared());
+            let was_flushed = rows.get(&DeletionNote::ROW)?.is_some();
+            Ok(if is_copied && !was_flushed { CopyUse::Configured } else { CopyUse::Used })
         })
         .await
     }
