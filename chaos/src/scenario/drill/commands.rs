@@ -121,7 +121,8 @@ impl Drill<'_> {
                 let names = moved["to"].as_str().zip(moved["namespace"].as_str());
                 let (home, namespace) = names.with_context(|| format!("cannot read {moved}"))?;
                 if self.is_running(home) {
-                    match line.starts_with("failover") {
+                    // A switchover that moves nothing does not wait for a standby either.
+                    match line.starts_with("failover") || moved["from"] == moved["to"] {
                         true => self.is_home(home, namespace).await?,
                         false => self.accepts_writes(home, namespace).await?,
                     }
