@@ -30,7 +30,8 @@ impl Comparison<'_> {
         let first_stored = self.returning.stamps().filter(|it| self.is_cut_off(*it)).min();
         let may_be_lost = may_have_any && !self.survivor.stamps().all(self.is_vouched);
         let parts = may_have_any.then(|| self.removed_parts()).into_iter().flatten();
-        parts.map(move |(written, mut record)| {
+        let superseded = self.superseded_removal().filter(|_| may_have_any && is_unseen);
+        let parts = parts.map(move |(written, mut record)| {
             record["collected"] = true.into();
             let is_removal = record["op"] == "delete" || record["op"] == "remove";
             if may_be_lost || (is_removal && may_be_renewed && self.ours.may_have_expired(written))
@@ -40,7 +41,19 @@ impl Comparison<'_> {
             // It must not undo a stored write. Without any, the last write in the log was a removal.
             let stamp = first_stored.map(|first| first.min(written)).or(self.logged_write());
             (stamp.unwrap_or(written), record)
-        })
+        });
+        parts.chain(superseded)
+    }
+
+    /// The removal of a key whose values the survivor has all replaced. It is never applied, but
+    /// names the conflict, and holds back the target of a `RENAME`.
+    fn superseded_removal(&self) -> Option<Part> {
+        let stamp = self.logged_write()?;
+        let is_gone = !self.returning.exists(self.now_ms) && !self.has_stored_write();
+        let is_replaced =
+            || self.survivor.exists(self.now_ms) && self.removed_parts().next().is_none();
+        (is_gone && is_replaced())
+            .then(|| (stamp, json!({ "op": "delete", "collected": true, "ambiguous": true })))
     }
 
     /// What the returning cluster has removed, each with the timestamp of the removed write.

@@ -125,6 +125,23 @@ fn the_target_of_a_collected_move_is_skipped_with_its_source() {
 }
 
 #[test]
+fn a_collected_rename_is_skipped_whole_if_the_survivor_has_replaced_its_source() {
+    let mut regions = collected("SET {t}a v", "RENAME {t}a {t}b");
+    run(&mut regions.home, "APPEND {t}a later");
+    regions.ours.logged = Logged::Latest(rows_of(&regions.old, b"{t}b").stamps().max());
+    assert_eq!(regions.records_of(b"{t}a").len(), 1);
+    let mut links = Links::new(true);
+    for (number, key) in [b"{t}a", b"{t}b"].into_iter().enumerate() {
+        let (saved, home) = (parsed(&regions.records_of(key)), rows_of(&regions.home, key));
+        let decision = saved.decide(&home, None, false, SAVE_MS);
+        assert_eq!(decision == Decision::Skip(Reason::Ambiguous), number == 0, "{decision:?}");
+        links.add((number, None), (&saved, &home), &decision, SAVE_MS).unwrap();
+    }
+    links.rounds(2);
+    assert_eq!(links.held_by(1), Some("{t}a".into()));
+}
+
+#[test]
 fn a_change_that_the_survivor_has_collected_skips_the_key() {
     for (shared, cut_off, change, logged) in [
         ("SET k a", "SET k b", "DEL k", written_at(SAVE_MS)),
