@@ -42,6 +42,6 @@ pub enum CopyUse {
     /// The same, except for `notify-keyspace-events`, and definitions that came from a peer or
     /// from the first group.
     Configured,
-    /// It has one.
+    /// It has a key, a tombstone or a definition of its own.
     Used,
 }

@@ -10,7 +10,7 @@ use flotilla_topology::api::{CopyUse, CopyUseRequest};
 use flotilla_topology::slot::Slot;
 use std::io;
 
-/// Every write of a key leaves a row of one of these kinds. A delete in a synced group leaves its key's row.
+/// Every write of a key leaves a row of one of these kinds, and so does a delete in a synced group.
 const WRITTEN_KINDS: [u8; 3] = [keys::HEAD, keys::PIECE, keys::INSTALL];
 
 impl RoutingTable {
