@@ -16,6 +16,7 @@ mod new_copy;
 mod newer_copy;
 mod next_step;
 mod observe;
+mod rejoin_order;
 mod remedy;
 mod returns;
 mod summary;
@@ -33,6 +34,8 @@ pub use history::{AtRisk, History};
 pub use loss::Takeover;
 pub use new_copy::NotFilled;
 pub use next_step::NextStep;
+#[doc(hidden)]
+pub use rejoin_order::is_given_up;
 pub use remedy::{Action, Remedy, TAKEOVER_WAIT};
 pub use summary::{Severity, Statement, Summary};
 

@@ -34,6 +34,9 @@ impl Regions<'_> {
         if is_settling && start.is_none() && self.to_start(is_needed).is_some() {
             return Steps::Do(None, None);
         }
+        if let Some(steps) = self.before_rejoin(id).filter(|_| start.is_none()) {
+            return steps;
+        }
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         // A failover is in the map before the groups report whom it has cut off.
         let mut assignments =

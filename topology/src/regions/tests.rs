@@ -1,6 +1,7 @@
 mod after;
 mod gates;
 mod new_copy;
+mod rejoin_order;
 mod takeovers;
 
 use super::*;

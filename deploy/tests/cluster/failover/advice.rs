@@ -1,6 +1,6 @@
 //! Through takeovers and returns, the status advises only what is needed.
 
-use crate::harness::{Demo, TIMEOUT, alone, eventually, flotilla, output_text};
+use crate::harness::{Demo, TIMEOUT, alone, busy, eventually, flotilla, output_text};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 
@@ -196,6 +196,27 @@ fn recover_brings_back_a_home_that_died_during_the_return_of_its_predecessor() {
     demo.status_says(&format!("`{second}` has rejoined after the failover of `default`"));
     demo.redis(third, 0).becomes(&["SET", "third", "v"], "OK");
     demo.redis(second, 0).becomes(&["EXISTS", "first", "second", "third"], "3");
+    demo.verify_equal();
+    demo.stop();
+}
+
+#[test]
+fn the_status_leads_two_wiped_regions_through_their_rejoins() {
+    let _machine = busy();
+    let demo = Demo::start(&THREE_REGIONS);
+    demo.redis("west", 0).becomes(&["SET", "of-west", "v"], "OK");
+    demo.redis("north", 0).becomes(&["SET", "of-north", "v"], "OK");
+    demo.verify_equal();
+    for region in ["west", "north"] {
+        demo.kill_region(region).iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    }
+    ["west", "north"].iter().for_each(|region| _ = demo.ctl(&["restart", region]));
+    for step in ["link fence north --cluster east", "link rejoin west", "link rejoin north"] {
+        demo.status_says(&format!("Run `flotilla {step}`."));
+        demo.does(&Vec::from_iter(step.split(' ')));
+    }
+    demo.wait_healthy();
+    demo.redis("north", 0).becomes(&["EXISTS", "of-west", "of-north"], "2");
     demo.verify_equal();
     demo.stop();
 }

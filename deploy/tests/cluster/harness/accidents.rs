@@ -7,11 +7,17 @@ use std::path::{Path, PathBuf};
 impl Demo {
     /// Kills west; returns the data directories of its processes.
     pub fn kill_west(&self) -> Vec<PathBuf> {
-        self.ctl(&["kill", "west"]);
+        self.kill_region("west")
+    }
+
+    /// Kills a region; returns the data directories of its processes.
+    pub fn kill_region(&self, region: &str) -> Vec<PathBuf> {
+        self.ctl(&["kill", region]);
         let data = Path::new(&self.state).with_file_name("demo/data");
         let all = std::fs::read_dir(data).expect("data").flatten();
-        let west = all.filter(|dir| dir.file_name().to_string_lossy().starts_with("west-"));
-        west.map(|dir| dir.path()).collect()
+        let prefix = format!("{region}-");
+        let own = all.filter(|dir| dir.file_name().to_string_lossy().starts_with(&prefix));
+        own.map(|dir| dir.path()).collect()
     }
 
     /// Starts west again, and waits until its groups serve.

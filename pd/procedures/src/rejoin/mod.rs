@@ -25,7 +25,7 @@ use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{HomeState, LinkOp, PdRequest, Status};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Incarnation};
-use flotilla_topology::regions::Action;
+use flotilla_topology::regions::{Action, is_given_up};
 pub(crate) use plan::Stage;
 use plan::{Mesh, Step, how_to_resume};
 use std::mem::discriminant;
@@ -265,13 +265,10 @@ impl Rejoin<'_> {
         snapshot: &mut Snapshot,
         report: &mut Report,
     ) -> anyhow::Result<()> {
-        let is_fenced = |id: ClusterId| snapshot.statuses.values().any(|it| it.has_fenced(id));
-        let peers = || snapshot.statuses.values().filter(|it| it.map.cluster != self.cluster);
-        let is_given_up = |id: &ClusterId| {
-            peers().any(|peer: &Status| peer.has_fenced(*id) && !is_fenced(peer.map.cluster))
-        };
-        let counted = peers().map(|peer| peer.map.cluster).chain(snapshot.silent.keys().copied());
-        for id in counted.filter(is_given_up).collect::<Vec<_>>() {
+        let all = snapshot.statuses.values().map(|it| &it.cluster);
+        let peers = Vec::from_iter(all.filter(|it| it.map.cluster != self.cluster));
+        let counted = peers.iter().map(|it| it.map.cluster).chain(snapshot.silent.keys().copied());
+        for id in Vec::from_iter(counted.filter(|id| is_given_up(&peers, *id))) {
             self.operate(self.cluster, id, LinkOp::Fence, report).await?;
             snapshot.statuses.remove(&id);
             snapshot.silent.remove(&id);

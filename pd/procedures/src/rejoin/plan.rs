@@ -1,9 +1,9 @@
 //! The next step of a rejoin, from the status of the cluster and its peers. No I/O.
 
-use flotilla_topology::api::{LinkReason, LinkState, LinkStatus, Standing, Status};
+use flotilla_topology::api::{LinkState, LinkStatus, Standing, Status};
 use flotilla_topology::ids::{ClusterId, Incarnation};
 use flotilla_topology::refusal::RefusalKind;
-use flotilla_topology::regions::Action;
+use flotilla_topology::regions::{Action, Regions};
 
 /// With `--force`, another run would raise the incarnation again.
 pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
@@ -54,14 +54,6 @@ fn links_to(from: &Status, to: ClusterId) -> impl Iterator<Item = &LinkStatus> {
     from.links.iter().filter(move |link| link.peer == to)
 }
 
-fn must_rejoin(cluster: &Status, peer: &Status) -> bool {
-    let reports =
-        |from, to: &Status, why| links_to(from, to.map.cluster).any(|it| it.is_stopped_by(why));
-    reports(cluster, peer, LinkReason::SenderRolledBack)
-        || reports(cluster, peer, LinkReason::SenderFenced)
-        || reports(peer, cluster, LinkReason::ReceiverRolledBack)
-}
-
 fn standing_at(at: &Status, of: &Status) -> Option<Standing> {
     at.map.peer(of.map.cluster).map(|peer| peer.standing)
 }
@@ -78,7 +70,7 @@ impl Mesh {
                      `flotilla link add {name} --cluster {other}` first"
                 ));
             };
-            if must_rejoin(peer, &self.own) {
+            if peer.must_rejoin(&self.own) {
                 return Step::Refuse(format!(
                     "it is `{other}` that must rejoin: run {}. If both \
                      clusters were restored, empty the one with the older copy and rejoin that one",
@@ -89,7 +81,7 @@ impl Mesh {
                 fenced_by.push(peer.map.cluster);
             }
         }
-        let diverged = self.peers.iter().any(|peer| must_rejoin(&self.own, peer));
+        let diverged = self.peers.iter().any(|peer| self.own.must_rejoin(peer));
         let pairs: Vec<_> = self.pairs().map(|(a, b)| (a.map.cluster, b.map.cluster)).collect();
         let only_fenced = !force && !diverged && !fenced_by.is_empty();
         if let [peer] = &self.peers[..]
@@ -163,19 +155,13 @@ impl Mesh {
                  wherever it is fenced"
             ));
         }
-        // A rejoining group needs the state of every live peer and gives its own to none until
-        // then, so two clusters that count each other as live cannot both rejoin.
-        let is_cut_off = |peer: &&Status| {
-            self.peers.iter().any(|witness| {
-                must_rejoin(peer, witness) || standing_at(witness, peer) == Some(Standing::Fenced)
-            })
-        };
-        let second = self.peers.iter().find(is_cut_off)?;
+        let peers = Vec::from_iter(self.peers.iter().map(|it| &it.cluster));
+        let second = Regions::of(self.peers.iter().chain([&self.own])).second_to_rejoin(&peers)?;
         let other = &second.map.name;
         let fences: Vec<String> = std::iter::once(&self.own)
             .chain(&self.peers)
-            .filter(|at| standing_at(at, second).is_some_and(|is| is != Standing::Fenced))
-            .map(|at| format!("`flotilla link fence {other} --cluster {}`", at.map.name))
+            .filter(|at| at.map.peer(second.map.cluster).is_some_and(|it| it.counts()))
+            .map(|at| Action::FenceAt(other.clone(), at.map.name.clone()).to_string())
             .collect();
         Some(format!(
             "`{other}` must rejoin too, and clusters rejoin one at a time: run {}, then \
@@ -240,7 +226,7 @@ fn waits(from: &Status, to: &Status, notes: &mut Vec<String>) -> Option<String> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::api::{ClusterHealth, ClusterMap, PeerCluster};
+    use flotilla_topology::api::{ClusterHealth, ClusterMap, LinkReason, PeerCluster};
     use flotilla_topology::ids::GroupId;
 
     fn cluster(id: u8, name: &str, peer_name: &str) -> Status {

@@ -1,0 +1,61 @@
+//! Clusters rejoin one at a time. A rejoining group needs the state of every peer that it counts,
+//! and gives its own to none until then, so it must not count a peer that has to rejoin too.
+
+use super::remedy::Steps;
+use super::{Action, Regions};
+use crate::api::{ClusterStatus, LinkReason};
+use crate::ids::ClusterId;
+
+impl ClusterStatus {
+    /// Whether the links between this cluster and a peer stay stopped until this one has rejoined.
+    #[doc(hidden)]
+    pub fn must_rejoin(&self, peer: &ClusterStatus) -> bool {
+        let reports = |from: &ClusterStatus, to: &ClusterStatus, why| {
+            from.links.iter().any(|it| it.peer == to.map.cluster && it.is_stopped_by(why))
+        };
+        reports(self, peer, LinkReason::SenderRolledBack)
+            || reports(self, peer, LinkReason::SenderFenced)
+            || reports(peer, self, LinkReason::ReceiverRolledBack)
+    }
+}
+
+/// Whether a rejoining cluster with these peers fences `id` by itself: one of them has done so,
+/// and none has fenced that one.
+#[doc(hidden)]
+pub fn is_given_up(peers: &[&ClusterStatus], id: ClusterId) -> bool {
+    let is_fenced = |id| peers.iter().any(|it| it.has_fenced(id));
+    peers.iter().any(|peer| peer.has_fenced(id) && !is_fenced(peer.map.cluster))
+}
+
+impl Regions<'_> {
+    /// The one of these peers of a rejoining cluster that has to rejoin too. Of two that have
+    /// fenced each other, it is not the home.
+    #[doc(hidden)]
+    pub fn second_to_rejoin<'p>(&self, peers: &[&'p ClusterStatus]) -> Option<&'p ClusterStatus> {
+        let is_left = |peer: &&ClusterStatus| {
+            peers.iter().any(|at| peer.must_rejoin(at) || at.has_fenced(peer.map.cluster))
+        };
+        let homes = self.namespaces(|_| true).into_iter().filter_map(|name| self.home(name));
+        let homes = Vec::from_iter(homes.map(|it| it.home.cluster));
+        peers.iter().copied().filter(is_left).min_by_key(|it| homes.contains(&it.map.cluster))
+    }
+
+    /// The step without which the rejoin of a cluster would be refused.
+    pub(super) fn before_rejoin(&self, id: ClusterId) -> Option<Steps> {
+        let own = *self.statuses.get(&id)?;
+        let counted = Vec::from_iter(self.others(id).filter(|it| !own.has_fenced(it.map.cluster)));
+        let mut peers = counted.clone();
+        peers.retain(|it| !is_given_up(&counted, it.map.cluster));
+        let second = self.second_to_rejoin(&peers)?.map.cluster;
+        if self.rival(second).is_some() {
+            return Some(self.rejoin(second));
+        }
+        // A stopped link keeps its reason for some seconds after a rejoin has begun.
+        if !self.is_fenced(second) && peers.iter().any(|at| at.awaits(second)) {
+            return None;
+        }
+        let counts = |at: &&ClusterStatus| at.map.peer(second).is_some_and(|it| it.counts());
+        let at = peers.into_iter().chain([own]).find(counts)?;
+        Some(Steps::Do(None, Some(Action::FenceAt(self.name(second), at.map.name.clone()))))
+    }
+}

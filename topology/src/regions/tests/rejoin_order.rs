@@ -1,0 +1,61 @@
+use super::*;
+
+const NORTH: ClusterId = ClusterId(3);
+
+/// East, west and north in a full mesh. Each has one link to each peer, in that order.
+fn mesh() -> [Status; 3] {
+    let names = [(EAST, "east"), (WEST, "west"), (NORTH, "north")];
+    names.map(|(id, name)| {
+        let [mut own, _] = healthy();
+        (own.map.cluster, own.map.name) = (id, name.into());
+        let peers = || names.into_iter().filter(|(peer, _)| *peer != id);
+        let record =
+            |(id, name): (_, &str)| PeerCluster { id, name: name.into(), ..Default::default() };
+        own.map.peers = peers().map(record).collect();
+        own.links =
+            peers().map(|(peer, _)| LinkStatus::new(GROUP, peer, LinkState::Live)).collect();
+        own
+    })
+}
+
+fn set_standing(at: &mut Status, peer: ClusterId, standing: Standing) {
+    at.map.peers.iter_mut().find(|it| it.id == peer).unwrap().standing = standing;
+}
+
+fn roll_back(own: &mut Status, seen_by: ClusterId) {
+    let link = own.links.iter_mut().find(|it| it.peer == seen_by).unwrap();
+    (link.state, link.reason) = (LinkState::Refused, Some(LinkReason::SenderRolledBack));
+}
+
+fn command(all: &[Status]) -> String {
+    Regions::of(all).crises()[0].remedy.command.clone().unwrap().join(" ")
+}
+
+#[test]
+fn of_two_peers_that_have_fenced_each_other_the_one_that_is_not_the_home_is_fenced_first() {
+    for (home, other) in [(NORTH, WEST), (WEST, NORTH)] {
+        let mut all = mesh();
+        for (at, peer) in [(1, EAST), (1, NORTH), (2, EAST), (2, WEST)] {
+            set_standing(&mut all[at], peer, Standing::Fenced);
+            let is_home = all[at].map.cluster == home;
+            assign(&mut all[at], home, if is_home { HomeState::Open } else { HomeState::ReadOnly });
+        }
+        let name = Regions::of(&all).name(other);
+        assert_eq!(command(&all), format!("link fence {name} --cluster east"));
+        set_standing(&mut all[0], other, Standing::Fenced);
+        assert_eq!(command(&all), "link rejoin east");
+    }
+}
+
+#[test]
+fn of_two_wiped_clusters_one_is_fenced_until_the_other_has_rejoined() {
+    let mut all = mesh();
+    roll_back(&mut all[1], EAST);
+    assert_eq!(command(&all), "link rejoin west");
+    roll_back(&mut all[2], EAST);
+    assert_eq!(command(&all), "link fence north --cluster east");
+    set_standing(&mut all[0], NORTH, Standing::Fenced);
+    assert_eq!(command(&all), "link rejoin west", "it fences north by itself");
+    set_standing(&mut all[0], NORTH, Standing::Returning);
+    assert!(!command(&all).contains("fence"), "north has begun its rejoin");
+}
