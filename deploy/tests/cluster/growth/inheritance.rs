@@ -83,6 +83,7 @@ fn a_rejoin_creates_an_unused_copy_again() {
     let diagnosis = Diagnosis(&demo);
     demo.moves_home(&words("namespace home default east"));
     demo.redis("east", 0).becomes(&["FUNCTION", "LOAD", "REPLACE", LIBRARY], "one");
+    send(&mut demo.redis("east", 0), "CONFIG SET notify-keyspace-events Eg");
     wipe_west_unadvised(&demo);
     demo.redis("west", 0).becomes(&["CONFIG", "SET", "notify-keyspace-events", "Ex"], "OK");
     demo.ctl(&["resume", "east-pd"]);
@@ -90,6 +91,9 @@ fn a_rejoin_creates_an_unused_copy_again() {
     demo.status_says("`flotilla recover");
     let steps = recover(&demo);
     assert!(steps.contains("`default` is unused, and is created again"), "{steps}");
+    assert!(steps.contains("a peer's notify-keyspace-events"), "{steps}");
+    let events = send(&mut demo.redis("west", 0), "CONFIG GET notify-keyspace-events");
+    assert_eq!(events, "notify-keyspace-events gE");
     assert_eq!(send(&mut demo.redis("west", 0), "GET kept"), "v");
     assert_eq!(send(&mut demo.redis("west", 0), "FCALL_RO one 1 kept"), "1");
     assert_alike(&demo);
@@ -273,6 +277,9 @@ fn a_rebuild_warns_of_fewer_partitions_and_can_take_those_of_the_backup() {
     demo.stop();
 
     let demo = Demo::start_colocated(&words(TWO_REGIONS));
+    demo.redis("east", 0).becomes(&["CONFIG", "SET", "notify-keyspace-events", "Ex"], "OK");
+    demo.refuses(&["restore", "--from", &backup, "--rebuild", "--recreate"], "it has functions");
+    assert_eq!(partitions_in(&demo, "east"), 1);
     demo.does(&["restore", "--from", &backup, "--rebuild"]);
     let late = output_text(&demo.tool(&["restore", "--from", &backup, "--rebuild", "--recreate"]));
     assert!(

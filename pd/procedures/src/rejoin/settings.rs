@@ -74,7 +74,8 @@ pub(super) async fn adopt(
         match &checked {
             Ok(()) if mismatch.needs_other_groups() => {
                 report.say(format!(
-                    "{at}: `{name}` is unused, and is created again as in `{peer}`, with {}",
+                    "{at}: `{name}` is unused, and is created again as in `{peer}`, with {} and a \
+                     peer's notify-keyspace-events",
                     counted(partitions as usize, "partition")
                 ));
                 has_new_groups = !report.dry_run;
