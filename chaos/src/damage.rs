@@ -94,21 +94,30 @@ pub fn inflict(
     Ok(Damage { path, offset, used, flip })
 }
 
-/// Flips a bit of an incompressible value in a table file, and in the log so that no replay restores
-/// it. Returns the two files.
-pub(crate) fn damage_value(dir: &Path, value: &[u8]) -> io::Result<[PathBuf; 2]> {
-    let damage = |dir: PathBuf, extension: &str| -> io::Result<PathBuf> {
-        for part in value.chunks(VALUE_PART_BYTES) {
-            for (path, _) in files_in(&dir, extension)? {
-                if let Some(at) = fs::read(&path)?.windows(part.len()).position(|it| it == part) {
-                    flip_bit(&File::options().read(true).write(true).open(&path)?, at as u64, 0)?;
-                    return Ok(path);
-                }
+/// Damages every copy of an incompressible value in the table files, and in the log so that no replay
+/// restores it. After a split, the logs of two groups hold it. Returns the files.
+pub(crate) fn damage_value(dir: &Path, value: &[u8]) -> io::Result<Vec<PathBuf>> {
+    let damage = |dir: PathBuf, extension: &str| -> io::Result<Vec<PathBuf>> {
+        let parts = Vec::from_iter(value.chunks_exact(VALUE_PART_BYTES));
+        let mut damaged = Vec::new();
+        for (path, _) in files_in(&dir, extension)? {
+            let (bytes, file) =
+                (fs::read(&path)?, File::options().read(true).write(true).open(&path)?);
+            let windows = bytes.windows(VALUE_PART_BYTES).zip(0..);
+            let found =
+                windows.filter(|(it, _)| parts.iter().any(|part| part[0] == it[0] && part == it));
+            for (_, at) in found {
+                flip_bit(&file, at, 0)?;
+                damaged.push(path.clone());
             }
         }
-        Err(io::Error::other(format!("no file in {} holds the value", dir.display())))
+        damaged.dedup();
+        match damaged.is_empty() {
+            true => Err(io::Error::other(format!("no file in {} holds the value", dir.display()))),
+            false => Ok(damaged),
+        }
     };
-    Ok([damage(dir.join("data"), "sst")?, damage(dir.join("log"), "raftlog")?])
+    Ok([damage(dir.join("data"), "sst")?, damage(dir.join("log"), "raftlog")?].concat())
 }
 
 impl Damage {
@@ -277,6 +286,17 @@ mod tests {
         assert_eq!(fs::read_to_string(&flip.path).unwrap(), "rebuilt from a peer");
         fs::remove_file(&flip.path).unwrap();
         assert!(!flip.is_latent());
+    }
+
+    #[test]
+    fn no_copy_of_a_damaged_value_stays_whole() {
+        let (dir, value) = (node_dir(), Vec::from_iter(0..2 * VALUE_PART_BYTES as u8));
+        let holders = ["data/07.sst", "data/08.sst", ACTIVE].map(|name| dir.path().join(name));
+        holders.iter().for_each(|path| fs::write(path, value.repeat(2)).unwrap());
+        assert_eq!(damage_value(dir.path(), &value).unwrap(), holders);
+        for path in holders {
+            assert!(fs::read(path).unwrap().windows(value.len()).all(|it| it != value));
+        }
     }
 
     #[test]

@@ -250,9 +250,13 @@ impl Model {
     }
 
     fn suspect_removals(&mut self, is_meant: impl Fn(Region, u64) -> bool) {
-        let writes = self.pairs.iter_mut().flat_map(|pair| &mut pair.writes);
-        for write in writes.filter(|it| self.mode == Mode::NoHome && it.change.removes()) {
-            write.may_be_collected |= !write.is_secured && is_meant(write.region, write.sent_ms);
+        for pair in self.pairs.iter_mut().filter(|_| self.mode == Mode::NoHome) {
+            // A removal takes with it the earlier writes that only its region had.
+            let writes = pair.writes.iter_mut().rev();
+            let writes = writes.filter(|it| !it.is_secured && is_meant(it.region, it.sent_ms));
+            for write in writes.skip_while(|it| !it.change.removes()) {
+                write.may_be_collected = true;
+            }
         }
     }
 

@@ -24,7 +24,8 @@ pub(super) struct Write {
     pub copies: BTreeMap<Region, u64>,
     /// It has outlasted a recovery, so every region or a cut-off file has it.
     pub is_secured: bool,
-    /// Tombstones of this write may have been collected although a region lacked them.
+    /// Tombstones that this write has made, or that hide it, may have been collected although a
+    /// region lacked them.
     pub may_be_collected: bool,
     /// The state after this write and all before it.
     pub state: State,

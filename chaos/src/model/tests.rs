@@ -244,6 +244,18 @@ fn a_mutual_fence_excuses_only_unreplicated_removals_without_a_home() {
 }
 
 #[test]
+fn a_key_that_reappears_lacks_the_unreplicated_writes_before_its_removal_but_not_those_after() {
+    let judge = |actions: [Action; 2]| {
+        let mut run = Run::with(Mode::NoHome, &[add(1)]);
+        actions.into_iter().for_each(|action| _ = run.write(WEST, &[action], ACKNOWLEDGED));
+        run.model.fence_each_other(WEST);
+        run.judge(&run.state(1), &[])
+    };
+    assert_eq!(judge([add(2), Action::Delete]), Some(vec![Exemption::CollectedDelete]));
+    assert_eq!(judge([Action::Delete, add(2)]), None);
+}
+
+#[test]
 fn a_region_that_lacks_a_write_gets_only_merging_writes_or_a_few_conflicts() {
     for (mode, port) in
         [(Mode::NoHome, Port::Plain), (Mode::Home, Port::Plain), (Mode::Home, Port::Forwarding)]

@@ -103,6 +103,24 @@ fn a_wipe_between_two_crashes_leaves_what_the_model_allows() {
     assert_passes_with(&["--mixed"], "40");
 }
 
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_strict_home_without_its_standby_survives_a_switchover_to_itself() {
+    assert_passes_with(&["--mixed"], "11324");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_wiped_region_rejoins_two_that_have_fenced_each_other() {
+    assert_passes_with(&["--mixed"], "11328");
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_node_is_repaired_after_a_split() {
+    assert_passes_with(&["--mixed"], "11365");
+}
+
 /// Runs a seed in which no copy is marked incomplete. Only a checked build injects that bug.
 fn assert_fails_unmarked(seed: &str, findings: &[&str]) {
     let (_machine, dir) = (light(), tempfile::tempdir().unwrap());
