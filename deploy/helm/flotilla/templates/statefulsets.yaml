@@ -95,6 +95,9 @@ spec:
           secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
   {{- include "flotilla.claim" (dict "root" $ "values" $values) | nindent 2 }}
+{{- /* The budget of an only pod would allow its eviction while it is ready, and refuse it while it
+is not, which protects nothing and blocks `kubectl drain`. */}}
+{{- if gt $replicas 1 }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -105,5 +108,6 @@ spec:
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "flotilla.selector" $of | nindent 6 }}
+{{- end }}
 {{- end }}
 {{- end }}
