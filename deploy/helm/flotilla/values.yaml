@@ -23,6 +23,7 @@ topology: ""
 # - tlsSecret names the Secret with ca.pem and each pod's <role>-<pod>.pem and <role>-<pod>.key.
 #   The default is <release>-<role>-tls.
 # - config is TOML that is merged into the generated configuration file.
+# - storage.size can only grow, by the steps of docs/operate/kubernetes.md#grow-volumes.
 node:
   replicas: 3
   tlsSecret: ""

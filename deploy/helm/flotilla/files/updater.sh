@@ -129,7 +129,10 @@ step() {
 
 case ${1:-} in
     prepare)
-        api PATCH "$statefulset" '{"spec": {"updateStrategy": {"rollingUpdate": null}}}' >/dev/null
+        # Before a rollback to another volume size, the operator deletes the StatefulSet.
+        patch='{"spec": {"updateStrategy": {"rollingUpdate": null}}}'
+        error=$(api PATCH "$statefulset" "$patch" 2>&1 >/dev/null) ||
+            [[ $error == *'"reason": "NotFound"'* ]] || { echo "$error" >&2; exit 1; }
         ;;
     check) check ;;
     wait) until check; do sleep "$POLL_SECONDS"; done ;;

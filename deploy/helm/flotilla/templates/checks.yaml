@@ -75,3 +75,4 @@
 {{- fail "syncer.external.addresses needs one address for each syncer" }}
 {{- end }}
 {{- end }}
+{{- include "flotilla.checkVolumes" . }}

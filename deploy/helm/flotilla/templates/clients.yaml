@@ -41,6 +41,7 @@ data:
 {{- end }}
 {{- $of := dict "root" $ "role" $role }}
 {{- $values := mustMergeOverwrite (deepCopy $.Values.client) $pod.own }}
+{{- $restartedAt := include "flotilla.restartedAt" (dict "root" $ "role" $role "replicas" 1) }}
 ---
 # Unlike a Deployment, a StatefulSet never runs two writers at once.
 apiVersion: apps/v1
@@ -48,6 +49,9 @@ kind: StatefulSet
 metadata:
   name: {{ include "flotilla.name" $of }}
   labels: {{- include "flotilla.selector" $of | nindent 4 }}
+  {{- with $restartedAt }}
+  annotations: {flotilla/restartedAt: {{ quote . }}}
+  {{- end }}
 spec:
   serviceName: {{ include "flotilla.name" $of }}
   replicas: 1
@@ -60,6 +64,9 @@ spec:
       labels: {{- include "flotilla.selector" $of | nindent 8 }}
       annotations:
         checksum/config: {{ sha256sum $state | quote }}
+        {{- with $restartedAt }}
+        kubectl.kubernetes.io/restartedAt: {{ quote . }}
+        {{- end }}
     spec:
       {{- include "flotilla.pod" (dict "root" $ "values" $values) | nindent 6 }}
       {{- with $values.serviceAccountName }}

@@ -4,12 +4,16 @@
 {{- $name := include "flotilla.name" $of }}
 {{- $replicas := int (include "flotilla.replicas" $of) }}
 {{- if $replicas }}
+{{- $restartedAt := include "flotilla.restartedAt" (dict "root" $ "role" $role "replicas" $replicas) }}
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "flotilla.selector" $of | nindent 4 }}
+  {{- with $restartedAt }}
+  annotations: {flotilla/restartedAt: {{ quote . }}}
+  {{- end }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ $replicas }}
@@ -36,6 +40,9 @@ spec:
         flotilla/cluster: {{ include "flotilla.cluster" $ | quote }}
         prometheus.io/scrape: "true"
         prometheus.io/port: {{ int $values.ports.http | quote }}
+        {{- with $restartedAt }}
+        kubectl.kubernetes.io/restartedAt: {{ quote . }}
+        {{- end }}
     spec:
       {{- include "flotilla.pod" (dict "root" $ "values" $values) | nindent 6 }}
       {{- with $values.spreadBy }}

@@ -12,6 +12,9 @@ is killed after the grace period whatever the answer. It would also hold up an u
 {{- $script := .Files.Get "files/updater.sh" }}
 {{- $values := pick .Values.pd "nodeSelector" "tolerations" }}
 {{- $_ := set $values "resources" (default .Values.pd.resources (.Values.updater).resources) }}
+{{- /* Without the lines that change when volumes grow, which restarts no server. */}}
+{{- $servers := include (print .Template.BasePath "/statefulsets.yaml") . }}
+{{- $servers = regexReplaceAll `\n.*(requests: \{storage|/restartedAt): .*` $servers "" }}
 {{- $pods := list }}
 {{- range until (int .Values.node.replicas) }}
   {{- $pods = append $pods (printf "%s-%d" $nodes .) }}
@@ -36,7 +39,7 @@ metadata:
 spec:
   serviceName: {{ $name }}
   replicas: 1
-  # So that an update also replaces a pod that is not ready.
+  # So that an update also replaces a pod that is not ready. Kubernetes 1.35.0 to 1.35.3 do not.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "flotilla.selector" $of | nindent 6 }}
@@ -46,7 +49,7 @@ spec:
       annotations:
         # Helm's --wait skips a StatefulSet with OnDelete. It waits for this pod instead, which
         # restarts with each change, and is ready once the nodes are.
-        checksum/servers: {{ include (print .Template.BasePath "/statefulsets.yaml") . | sha256sum | quote }}
+        checksum/servers: {{ sha256sum $servers | quote }}
         checksum/script: {{ sha256sum $script | quote }}
     spec:
       {{- include "flotilla.pod" (dict "root" $ "values" $values "hasToken" true) | nindent 6 }}
