@@ -14,6 +14,7 @@ import yaml
 
 DEPLOY = Path(__file__).resolve().parents[2]
 CHART = DEPLOY / "helm/flotilla"
+MANUAL = DEPLOY.parent / "docs/operate/kubernetes.md"
 # This Python is that of .ci/setup-kubernetes.
 PROGRAMS = Path(sys.prefix) / "bin"
 HELM = Path(sys.prefix).parent / "helm/bin/helm"
@@ -31,6 +32,16 @@ def run(*words, stdin=""):
     if done.returncode:
         raise Failed(done.stdout + done.stderr)
     return done.stdout
+
+
+def refused(action, *parts):
+    """Asserts that the action fails with all these parts in its output."""
+    try:
+        action()
+    except Failed as error:
+        assert all(part in str(error) for part in parts), (parts, str(error))
+    else:
+        raise AssertionError(f"not refused: {parts}")
 
 
 def render(values, namespace="default"):

@@ -11,14 +11,14 @@ import threading
 import time
 from http.client import HTTPConnection, HTTPSConnection
 
-from chart import BINARY, HELM, POLL_SECONDS, PROGRAMS, Failed, eventually, free_ports, run
+from chart import BINARY, DEPLOY, HELM, POLL_SECONDS, PROGRAMS, Failed, eventually, free_ports, run
 
 CORE = "/api/v1/namespaces/default"
 UPDATER = "db-updater-0"
 
 
 class Kubernetes:
-    def __init__(self, machine):
+    def __init__(self, machine, *controller_options):
         ports = free_ports("etcd", "peer", "api")
         self.port, self.token = ports["api"], secrets.token_hex()
         self.ca, key = machine.dir / "ca.crt", machine.dir / "api.key"
@@ -49,7 +49,7 @@ class Kubernetes:
         eventually("the API server is up", lambda: self.call("GET", CORE))
         machine.start(
             "controllers", PROGRAMS / "kube-controller-manager", self.config, "--secure-port=0",
-            "--leader-elect=false",
+            "--leader-elect=false", *controller_options,
             "--controllers=statefulset,disruption,serviceaccount,garbagecollector")
 
     def call(self, method, path, body=None):
@@ -71,6 +71,16 @@ class Kubernetes:
 
     def helm(self, *words, values=None):
         return run(HELM, self.config, *words, stdin=json.dumps(values))
+
+    def shell(self, commands):
+        """Runs commands of the manual, at the root of the checkout."""
+        return run("env", "-C", DEPLOY.parent, self.config.replace("--kubeconfig", "KUBECONFIG"),
+                   f"PATH={PROGRAMS}:{HELM.parent}:{os.defpath}", "bash", "-c", commands)
+
+    def uids(self):
+        """The pods that are not terminating."""
+        pods = {name: it["metadata"] for name, it in self.pods().items()}
+        return {name: it["uid"] for name, it in pods.items() if "deletionTimestamp" not in it}
 
 
 def address(pod):
@@ -207,3 +217,21 @@ class Kubelet:
             return connection.getresponse().status == 200
         except OSError:
             return False
+
+
+class IdleKubelet(Kubelet):
+    """Runs only the pods whose names start with one of `real`. The others idle, and are ready."""
+
+    def __init__(self, machine, kubernetes, *real):
+        super().__init__(machine, kubernetes)
+        self.real = real
+
+    def start(self, name, pod):
+        if name.startswith(self.real):
+            return super().start(name, pod)
+        return self.machine.start(name, "sleep", "infinity")
+
+    def probe(self, name, container):
+        if container["image"].endswith(":wrong"):
+            return False
+        return not name.startswith(self.real) or super().probe(name, container)

@@ -284,3 +284,17 @@ fn an_update_stops_no_node_that_the_cluster_needs() {
     let _machine = alone();
     script("updates");
 }
+
+#[test]
+#[ignore = "needs Helm and Kubernetes: run by make test-extra"]
+fn the_manuals_commands_grow_volumes_and_restart_no_pod() {
+    let _machine = alone();
+    script("volumes");
+}
+
+#[test]
+#[ignore = "needs Helm and Kubernetes: run by make test-extra"]
+fn unready_pods_can_be_evicted_and_replaced() {
+    let _machine = alone();
+    script("unready");
+}
