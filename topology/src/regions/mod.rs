@@ -181,12 +181,15 @@ impl<'a> Regions<'a> {
         let excludes =
             |at: &ClusterStatus, id| at.has_fenced(id) || at.cut_off_ms(id, namespace).is_some();
         let is_overruled = |other: &ClusterStatus| {
+            let is_fenced_by_third = |by| {
+                self.others(by).any(|it| it.map.cluster != other.map.cluster && it.has_fenced(by))
+            };
             self.statuses.iter().any(|(&by, &at)| {
                 let homes = [at, other].map(|it| Some(it.map.home_named(namespace)?.home));
                 excludes(at, other.map.cluster)
                     && by != other.map.cluster
                     && match homes[0].max(homes[1]) {
-                        Some(home) => home.cluster == by && (by == id || !self.is_fenced(by)),
+                        Some(home) => home.cluster == by && (by == id || !is_fenced_by_third(by)),
                         None => by != id && !self.is_fenced(by),
                     }
             })

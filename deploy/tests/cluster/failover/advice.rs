@@ -220,3 +220,37 @@ fn the_status_leads_two_wiped_regions_through_their_rejoins() {
     demo.verify_equal();
     demo.stop();
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_leads_a_wiped_region_back_to_two_that_have_each_replaced_it() {
+    let _machine = busy();
+    let demo = Demo::start(&THREE_REGIONS);
+    let run = |line: &str| demo.does_when_possible(&Vec::from_iter(line.split(' ')));
+    run("namespace home default east");
+    demo.redis("east", 0).becomes(&["SET", "first", "v"], "OK");
+    demo.verify_equal();
+    demo.ctl(&["isolate", "west"]);
+    run("link fence west --cluster east");
+    run("link fence west --cluster north");
+    let lost = demo.kill_region("east");
+    run("failover --to north");
+    demo.redis("north", 0).becomes(&["SET", "second", "v"], "OK");
+    demo.ctl(&["kill", "north"]);
+    run("failover --to west --fence east --fence north");
+    lost.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    demo.ctl(&["heal"]);
+    ["east", "north"].iter().for_each(|region| _ = demo.ctl(&["restart", region]));
+
+    demo.status_says("Run `flotilla link fence west --cluster east`.");
+    run("link fence west --cluster east");
+    for region in ["east", "west"] {
+        demo.status_says(&format!("Run `flotilla failback --to {region}`."));
+        let out = demo.file(&format!("{region}.jsonl"));
+        demo.does(&["failback", "--to", region, "--out", out.to_str().unwrap()]);
+    }
+    demo.wait_healthy();
+    demo.redis("west", 0).becomes(&["EXISTS", "first", "second"], "2");
+    demo.verify_equal();
+    demo.stop();
+}

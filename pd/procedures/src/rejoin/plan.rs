@@ -1,9 +1,10 @@
 //! The next step of a rejoin, from the status of the cluster and its peers. No I/O.
 
 use flotilla_topology::api::{LinkState, LinkStatus, Standing, Status};
-use flotilla_topology::ids::{ClusterId, Incarnation};
+use flotilla_topology::ids::{ClusterId, GroupId, Incarnation};
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::{Action, Regions};
+use std::collections::BTreeSet;
 
 /// With `--force`, another run would raise the incarnation again.
 pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
@@ -107,7 +108,9 @@ impl Mesh {
                 if let Some(reason) = self.obstacle() {
                     return Step::Refuse(reason);
                 }
-                let reason = self.pairs().find_map(|(from, to)| waits(from, to, &mut Vec::new()));
+                let reason = self
+                    .pairs()
+                    .find_map(|(from, to)| waits(from, to, &BTreeSet::new(), &mut Vec::new()));
                 return reason.map_or_else(|| self.raise(fenced_by, only_fenced), Step::Wait);
             }
             Stage::Start | Stage::Raised => {}
@@ -116,12 +119,26 @@ impl Mesh {
         if let Some(link) = incoming.find(|it| it.refusal() == Some(RefusalKind::PeerTooOld)) {
             return Step::Refuse(link.detail.clone());
         }
-        let mut lines = Vec::new();
+        let (mut lines, missing) = (Vec::new(), self.missing_copies());
+        let blocked = BTreeSet::from_iter(missing.iter().flat_map(|it| self.own.groups_of(it.0)));
         for peer in &self.peers {
-            let ways = [(peer, &self.own), (&self.own, peer)];
-            if let Some(reason) = ways.iter().find_map(|(from, to)| waits(from, to, &mut lines)) {
+            let ways = [(peer, &self.own, &BTreeSet::new()), (&self.own, peer, &blocked)];
+            let waits = |(from, to, skipped)| waits(from, to, skipped, &mut lines);
+            if let Some(reason) = ways.into_iter().find_map(waits) {
                 return Step::Wait(reason);
             }
+        }
+        let is_held_up = |link: &&LinkStatus| {
+            link.state == LinkState::NeedsMerge && blocked.contains(&link.group)
+        };
+        let held_up = self.own.links.iter().find(is_held_up).map(|link| link.group);
+        let is_cause =
+            |it: &&(&str, _)| held_up.is_some_and(|id| self.own.groups_of(it.0).contains(&id));
+        if let Some((namespace, at)) = missing.iter().find(is_cause) {
+            return Step::Refuse(format!(
+                "`{namespace}` cannot finish its rejoin while `{at}` lacks it: run `flotilla \
+                 namespace create {namespace} --like-peers --cluster {at}`, and then this command"
+            ));
         }
         let at = self.own.map.incarnation;
         lines.push(match stage {
@@ -135,6 +152,15 @@ impl Mesh {
             }
         });
         Step::Done(lines)
+    }
+
+    /// The cluster's synced namespaces that a peer lacks, each with that peer. A rejoining group
+    /// sends nothing to the others before it has that peer's state.
+    fn missing_copies(&self) -> Vec<(&str, &str)> {
+        let synced = self.own.map.served_namespaces().filter(|it| it.spec.synced);
+        let all = synced.flat_map(|it| self.peers.iter().map(|peer| (it.spec.name.as_str(), peer)));
+        let missing = all.filter(|(name, peer)| peer.map.namespace_named(name).is_none());
+        missing.map(|(name, peer)| (name, peer.map.name.as_str())).collect()
     }
 
     /// The links among the peers.
@@ -196,7 +222,13 @@ impl Mesh {
 }
 
 /// Why one direction of a link is not live yet. Namespaces that it cannot carry go to `notes`.
-fn waits(from: &Status, to: &Status, notes: &mut Vec<String>) -> Option<String> {
+/// The `blocked` groups of the sender are not expected to get the full sync that they need.
+fn waits(
+    from: &Status,
+    to: &Status,
+    blocked: &BTreeSet<GroupId>,
+    notes: &mut Vec<String>,
+) -> Option<String> {
     let (sender, receiver) = (&from.map.name, &to.map.name);
     let groups = from.map.namespaces.iter().map(|info| from.groups_of(&info.spec.name).len());
     if standing_at(from, to).is_some() && links_to(from, to.map.cluster).count() < groups.sum() {
@@ -212,6 +244,8 @@ fn waits(from: &Status, to: &Status, notes: &mut Vec<String>) -> Option<String> 
             if !notes.contains(&note) {
                 notes.push(note);
             }
+        } else if link.state == LinkState::NeedsMerge && blocked.contains(&link.group) {
+            continue;
         } else if !link.state.is_served() {
             return Some(format!("{sender} -> {receiver} is {state}: {detail}"));
         } else if link.peer_incarnation.is_some_and(|seen| seen < to.map.incarnation) {
@@ -227,7 +261,6 @@ fn waits(from: &Status, to: &Status, notes: &mut Vec<String>) -> Option<String> 
 mod tests {
     use super::*;
     use flotilla_topology::api::{ClusterHealth, ClusterMap, LinkReason, PeerCluster};
-    use flotilla_topology::ids::GroupId;
 
     fn cluster(id: u8, name: &str, peer_name: &str) -> Status {
         let peer = ClusterId(3 - id);
@@ -351,6 +384,32 @@ mod tests {
         // Once west has fenced north, it is left out.
         fenced.peers.truncate(1);
         assert_eq!(fenced.next(Stage::Start, false), raise(2, &[1]));
+    }
+
+    #[test]
+    fn a_namespace_that_waits_for_a_peer_without_it_is_named_instead_of_awaited() {
+        use serde_json::{from_value, json};
+        let mut mesh = three();
+        let info =
+            json!({ "id": 1, "name": "jobs", "partitions": 1, "replicas": 1, "synced": true });
+        let group = json!({
+            "id": 1, "namespace": 1, "slots": flotilla_topology::slot::SlotRange::ALL, "birth": [],
+            "replicas": [], "preferred_leader": "n1",
+        });
+        let add_jobs = |to: &mut Status| {
+            to.map.namespaces.push(from_value(info.clone()).unwrap());
+            to.map.groups.push(from_value(group.clone()).unwrap());
+        };
+        add_jobs(&mut mesh.own);
+        add_jobs(&mut mesh.peers[1]);
+        mesh.own.links[1].state = LinkState::NeedsMerge;
+        let why = refusal(&mesh, Stage::Raised);
+        assert!(
+            why.contains("`flotilla namespace create jobs --like-peers --cluster east`"),
+            "{why}"
+        );
+        add_jobs(&mut mesh.peers[0]);
+        assert!(matches!(mesh.next(Stage::Raised, false), Step::Wait(_)));
     }
 
     #[test]

@@ -59,3 +59,16 @@ fn of_two_wiped_clusters_one_is_fenced_until_the_other_has_rejoined() {
     set_standing(&mut all[0], NORTH, Standing::Returning);
     assert!(!command(&all).contains("fence"), "north has begun its rejoin");
 }
+
+#[test]
+fn a_standby_of_the_later_home_is_intact_although_the_earlier_one_has_fenced_both() {
+    let mut all = mesh();
+    for (at, peer) in [(0, WEST), (0, NORTH), (1, EAST), (2, EAST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    assign(&mut all[0], EAST, HomeState::Open);
+    assign(&mut all[1], NORTH, HomeState::ReadOnly);
+    assign(&mut all[2], NORTH, HomeState::Open);
+    let defects = [EAST, WEST, NORTH].map(|id| Regions::of(&all).defect(id, "jobs"));
+    assert_eq!(defects, [Some(Defect::Fenced), None, None]);
+}
