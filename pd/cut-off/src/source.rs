@@ -42,6 +42,9 @@ pub struct Diverged<'a> {
     pub thirds: Vec<Nodes<'a>>,
     /// Whether a failover took the home from the returning cluster.
     pub failed_over: bool,
+    /// Whether the returning cluster had fenced the survivor. Its groups forget that once a
+    /// failback has lifted the fence, which it does before the save.
+    pub had_fenced_survivor: bool,
     /// Whether an earlier rewind has replaced some rows of the returning cluster, and not finished.
     pub is_half_rewound: bool,
     /// That failover, if it lost no acknowledged write as far as the PDs know.
@@ -121,7 +124,9 @@ impl<'a> Source<'a> {
         // A group that has heard nobody had none of the survivor's rows. One that is half rewound
         // has had its removals saved already.
         let is_compared = !rows.meta.heard.is_empty() && !diverged.is_half_rewound;
-        if is_compared && each().any(|it| it.reversed().may_have_collected()) {
+        let may_have_collected =
+            diverged.had_fenced_survivor || each().any(|it| it.reversed().may_have_collected());
+        if is_compared && may_have_collected {
             if !rows.level.min(diverged.survivor.map.level).has(Feature::CollectedDeletes) {
                 doubt = Some(Doubt::OldLevel);
             } else if each().any(|it| it.other.basis.is_none()) {

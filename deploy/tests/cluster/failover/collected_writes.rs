@@ -76,6 +76,23 @@ fn home_in_west() -> (Demo, Redis) {
 }
 
 #[test]
+fn the_removals_behind_a_fence_are_saved_although_an_interrupted_failback_has_lifted_it() {
+    let _machine = light();
+    let (demo, mut west) = home_in_west();
+    demo.ctl(&["isolate", "east"]);
+    demo.does(&["link", "fence", "east", "--cluster", "west"]);
+    let told = remove(&demo, &mut west);
+    demo.does_when_possible(&["failover", "--to", "east", "--force", "--fence", "west"]);
+    demo.does(&["link", "return", "east", "--cluster", "west"]);
+    demo.ctl(&["heal"]);
+    demo.status_says("`flotilla failback --to west`");
+    let saved = demo.file("saved.jsonl");
+    demo.does(&["failback", "--to", "west", "--out", saved.to_str().unwrap()]);
+    apply(&demo, &saved, &[], 0);
+    ends_with(demo, READS, &told);
+}
+
+#[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_removals_that_a_restored_survivor_has_lost_are_named_but_not_applied() {
     let _machine = light();

@@ -11,7 +11,7 @@ use flotilla_client::leader::NodeClients;
 use flotilla_cut_off::{Diverged, Saved};
 use flotilla_group::sync::home::Statement;
 use flotilla_group::sync::home::notice::Notice;
-use flotilla_topology::api::{Home, HomeState, LosslessTakeover, PdRequest, Status};
+use flotilla_topology::api::{Home, HomeState, LosslessTakeover, PdRequest, Standing, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
@@ -196,6 +196,8 @@ async fn save(
         let thirds = thirds.filter(|id| regions.defect(**id, namespace).is_none());
         let thirds = thirds.map(|id| clusters.nodes(all, *id)).collect::<Result<_, _>>()?;
         let is_half_rewound = own.home(namespace).is_some_and(|it| it.state == HomeState::Loading);
+        let had_fenced_survivor =
+            own.map.peer(*survivor).is_some_and(|it| it.standing != Standing::Live);
         let (home, survivor) = (*home, clusters.nodes(all, *survivor)?);
         diverged.push(Diverged {
             namespace,
@@ -203,6 +205,7 @@ async fn save(
             survivor,
             thirds,
             failed_over,
+            had_fenced_survivor,
             is_half_rewound,
             lossless,
         });
