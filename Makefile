@@ -152,6 +152,7 @@ test-stock: ## runs `make demo` and `make test` on new Debian 12 and 13 systems 
 
 test-slow: TEST += $(VALIDATED)
 test-slow: setup-test rocksdb-$(ROCKSDB) sources ## the slow end-to-end tests; T=name selects some (some need root)
+	@./.ci/setup btrfs-progs xfsprogs nftables conntrack iproute2
 	@./.ci/setup-redis8
 	@./.ci/setup-seaweedfs
 	@./.ci/setup-valkey

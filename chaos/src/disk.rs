@@ -1,4 +1,4 @@
-//! Small file systems that can be filled externally or lose power: ext4 images on loop devices.
+//! Small file systems that can be filled externally or lose power: images on loop devices.
 //! Mounting requires root.
 //!
 //! A ballast file beside the data takes up the space that should be unavailable.
@@ -43,6 +43,12 @@ impl SmallDisk {
     /// Creates a file system of `bytes` and mounts it at the new directory `mount`. The image file
     /// is stored next to that directory.
     pub fn mount(mount: &Path, bytes: u64) -> Result<SmallDisk, NoDisk> {
+        SmallDisk::mount_as("ext4", mount, bytes)
+    }
+
+    /// The same with `ext4`, `xfs` or `btrfs`. Only ext4 can lose power.
+    #[doc(hidden)]
+    pub fn mount_as(kind: &str, mount: &Path, bytes: u64) -> Result<SmallDisk, NoDisk> {
         let failed = |why: String| NoDisk { mount: mount.display().to_string(), why };
         let image = mount.with_extension("img");
         let made = || -> io::Result<()> {
@@ -51,7 +57,9 @@ impl SmallDisk {
         };
         made().map_err(|error| failed(error.to_string()))?;
         // No reserved blocks, so the harness and the node see the same free space.
-        run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image)).map_err(failed)?;
+        let options: &[&str] =
+            if kind == "ext4" { &["-q", "-F", "-m", "0"] } else { &["-q", "-f"] };
+        run(Command::new(format!("mkfs.{kind}")).args(options).arg(&image)).map_err(failed)?;
         let disk = SmallDisk { mount: mount.to_owned(), image };
         disk.attach().map_err(failed)?;
         Ok(disk)

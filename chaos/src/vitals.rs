@@ -128,7 +128,7 @@ pub(crate) fn samples<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = 
     })
 }
 
-/// The file in which a node holds free space.
+/// The start of the name under which a node of any release holds free space.
 const BALLAST: &str = "flotilla.ballast";
 
 /// The total size of a process's data directory, without its ballast.
@@ -140,8 +140,9 @@ pub fn data_bytes(vital: &Vital) -> u64 {
 pub(crate) fn directory_bytes(path: &Path, depth: usize) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
+        _ if entry.file_name().to_string_lossy().starts_with(BALLAST) => 0,
         Ok(meta) if meta.is_dir() && depth > 0 => directory_bytes(&entry.path(), depth - 1),
-        Ok(meta) if meta.is_file() && entry.file_name() != BALLAST => meta.len(),
+        Ok(meta) if meta.is_file() => meta.len(),
         _ => 0,
     });
     sizes.sum()

@@ -14,6 +14,8 @@ mod demo;
 mod lab;
 mod logging;
 mod progress;
+#[cfg(target_env = "gnu")]
+mod quota_errors;
 mod serve;
 
 use cli::Cli;

@@ -21,6 +21,8 @@ pub mod integer;
 #[cfg(feature = "testing")]
 pub mod manual;
 pub mod memory;
+pub mod quota;
+pub mod repeats;
 pub mod text;
 pub mod threads;
 pub mod ticks;

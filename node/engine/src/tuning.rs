@@ -143,6 +143,8 @@ impl EngineConfig {
             ("max_background_flushes", threads.flushes().to_string()),
             ("max_subcompactions", threads.writers().to_string()),
             ("strict_bytes_per_sync", true.to_string()),
+            // btrfs never frees the unused end of a preallocated file.
+            ("allow_fallocate", false.to_string()),
         ]);
         options.create_if_missing(true);
         options.create_missing_column_families(true);

@@ -515,6 +515,14 @@ impl Config {
         self.wave_wait_ms.unwrap_or(if pays { WAVE_WAIT_MS } else { 0 })
     }
 
+    /// The free disk space below which the node limits compactions: `limits.disk_reserve`, and the
+    /// space for the largest compaction.
+    #[doc(hidden)]
+    pub fn disk_bytes_needed(&self) -> u64 {
+        let compaction = self.storage.engine(self.memory_bytes()).compaction_bytes();
+        self.limits.disk_reserve.saturating_add(compaction)
+    }
+
     /// `read_lease_ms`; zero for none.
     pub fn read_lease(&self) -> Duration {
         Duration::from_millis(self.read_lease_ms)

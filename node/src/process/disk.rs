@@ -16,6 +16,9 @@
 //! so that half as much stays unallocated, and by 2 MiB whenever the log or a state file finds the
 //! disk full. Another 8 MiB are released only by a start. With no ballast left, the log and RocksDB
 //! wait for space; a write that was refused for lack of space has changed nothing.
+//!
+//! A quota that the file system does not show is found when it refuses a write. From then on, and
+//! until space is no longer scarce, the node measures the room below it.
 
 use crate::config::Config;
 use crate::process::StartError;
@@ -23,6 +26,7 @@ use crate::process::groups::GroupKeeper;
 use crate::router::Router;
 use flotilla_base::ballast::{self, Ballast, PIECE_BYTES, START_BYTES, Space};
 use flotilla_base::ticks::next_tick;
+use flotilla_base::{log_repeated, quota};
 use flotilla_engine::rocks::{DiskSpace, Engine};
 use flotilla_topology::api::{DiskUsage, NodeDisk};
 use flotilla_topology::units::format_size;
@@ -35,6 +39,11 @@ use tokio_util::sync::CancellationToken;
 /// How often free space is checked, and how often while it is scarce.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const WATCH_INTERVAL_SCARCE: Duration = Duration::from_millis(50);
+/// How often the room below a quota is measured: above the reserve, below it, and while the quota
+/// refuses writes. On btrfs each measurement writes about 2 MiB.
+const QUOTA_INTERVAL: Duration = Duration::from_secs(30);
+const QUOTA_INTERVAL_FULL: Duration = Duration::from_secs(2);
+const QUOTA_INTERVAL_REFUSING: Duration = Duration::from_millis(250);
 /// The size of the ballast in small write buffers, unless half of the reserve is less. That fits
 /// the output of a compaction, and the flushes meanwhile.
 const BALLAST_BUFFERS: u64 = 32;
@@ -54,8 +63,8 @@ pub struct Disk {
     dir: PathBuf,
     /// Free bytes that client writes may not use.
     reserve: u64,
-    /// Temporary space that the largest compaction needs, in bytes.
-    compaction: u64,
+    /// The reserve, and the temporary space that the largest compaction needs.
+    needed: u64,
     ballast: Ballast,
     /// What a running node can take from a whole ballast.
     ballast_bytes: u64,
@@ -65,10 +74,10 @@ impl Disk {
     /// The disk that holds the configured data directory.
     pub fn of(config: &Config) -> Disk {
         let engine = config.storage.engine(config.memory_bytes());
-        let (reserve, compaction) = (config.limits.disk_reserve, engine.compaction_bytes());
+        let (reserve, needed) = (config.limits.disk_reserve, config.disk_bytes_needed());
         let buffers = BALLAST_BUFFERS * engine.small_write_buffer_bytes() as u64;
         let (dir, ballast) = (config.dir.clone(), Ballast::of(&config.dir));
-        Disk { dir, reserve, compaction, ballast, ballast_bytes: buffers.min(reserve / 2) }
+        Disk { dir, reserve, needed, ballast, ballast_bytes: buffers.min(reserve / 2) }
     }
 
     /// What the node may still use; `None` if the file system cannot be queried.
@@ -84,8 +93,7 @@ impl Disk {
 
     /// The free bytes above the point at which space [is scarce](Disk::is_scarce); 0 if unknown.
     pub fn spare_bytes(&self) -> u64 {
-        let needed = self.reserve.saturating_add(self.compaction);
-        self.free_bytes().map_or(0, |free| free.saturating_sub(needed))
+        self.free_bytes().map_or(0, |free| free.saturating_sub(self.needed))
     }
 
     /// The size and free space of the file system.
@@ -100,13 +108,14 @@ impl Disk {
 
     /// The disk for a heartbeat. Also exports the number of stopped replicas.
     pub fn report(&self, keeper: &GroupKeeper) -> Option<NodeDisk> {
-        let (usage, groups, mut disk) =
-            (self.usage()?, keeper.routes.groups(), NodeDisk::default());
+        let (space, groups, mut disk) =
+            (self.ballast.space().ok()?, keeper.routes.groups(), NodeDisk::default());
         let stopped = groups.iter().filter(|group| group.raft.lacks_room());
         disk.stopped = stopped.map(|group| group.context.group).collect();
         metrics::gauge!("flotilla_replicas_stopped").set(disk.stopped.len() as f64);
         disk.dir = self.absolute_dir();
-        (disk.total_bytes, disk.free_bytes) = (usage.total_bytes, usage.free_bytes);
+        (disk.total_bytes, disk.free_bytes) = (space.total_bytes, space.free_bytes());
+        disk.is_at_quota = space.is_at_quota;
         disk.stored_bytes =
             keeper.engine.property("rocksdb.live-sst-files-size") + keeper.logs.disk_bytes() as u64;
         disk.reserve_bytes = self.reserve;
@@ -115,22 +124,34 @@ impl Disk {
 
     /// The cause and the remedy for a disk below its reserve: a standalone node's only status.
     pub fn shortage(&self) -> String {
-        let free = self.free_bytes().unwrap_or(0);
-        let first = match free < NodeDisk::RESTART_BELOW_BYTES {
-            true => "stop what fills that disk, and restart this node; then ",
-            false => "",
+        let space = self.ballast.space().unwrap_or_default();
+        let free = space.free_bytes();
+        let (limit, remedy) = match (space.is_at_quota, free < NodeDisk::RESTART_BELOW_BYTES) {
+            (true, true) => (" within its quota", "raise the quota"),
+            (true, false) => (" within its quota", "delete keys, or raise the quota"),
+            (false, true) => (
+                "",
+                "stop what fills that disk, and restart this node; then delete keys, or other \
+                 files on that disk",
+            ),
+            (false, false) => ("", "delete keys, or other files on that disk"),
         };
         format!(
-            "the disk is nearly full, so writes are refused: {} has {} free and needs {}; \
-             {first}delete keys, or other files on that disk",
+            "the disk is nearly full, so writes are refused: {} has {} free{limit} and needs {}; \
+             {remedy}",
             self.absolute_dir(),
             format_size(free),
             format_size(self.reserve)
         )
     }
 
+    fn quota_interval(&self, space: Space) -> Option<Duration> {
+        let is_full = space.free_bytes() < self.reserve;
+        space.is_at_quota.then_some(if is_full { QUOTA_INTERVAL_FULL } else { QUOTA_INTERVAL })
+    }
+
     fn is_scarce_with(&self, free: u64) -> bool {
-        free < self.reserve.saturating_add(self.compaction)
+        free < self.needed
     }
 
     /// The size that the ballast should have: whole, unless that leaves less than half as much
@@ -142,10 +163,18 @@ impl Disk {
 
     /// Releases as much of the ballast as a start needs. Call it before anything is written.
     pub fn make_room_to_start(&self) {
-        let Ok(space) = self.ballast.space() else { return }; // a new directory
-        let excess = space.ballast_bytes.saturating_sub(self.wanted_ballast(space));
-        if let Err(error) = self.ballast.release(excess, 0) {
-            tracing::warn!(%error, "cannot shrink the ballast file");
+        let release = || {
+            self.ballast.release_single_file()?;
+            // A large allocation is not free: a disk that discards stalls its syncs afterwards.
+            let enough =
+                if self.ballast.has_met_quota() { self.needed } else { self.ballast_bytes / 2 };
+            self.ballast.measure_quota(enough);
+            let space = self.ballast.space()?;
+            self.ballast.release(space.ballast_bytes.saturating_sub(self.wanted_ballast(space)), 0)
+        };
+        let is_new = std::fs::read_dir(&self.dir).map_or(true, |mut all| all.next().is_none());
+        if !is_new && let Err(error) = release() {
+            tracing::warn!(%error, "cannot shrink the ballast");
         }
     }
 
@@ -155,8 +184,9 @@ impl Disk {
             return error;
         }
         let text = format!(
-            "its disk is full, and no acknowledged write is lost. Free {} on that disk, outside this \
-             directory, and start the node again; it then lets you delete keys ({error})",
+            "its disk is full or at a quota, and no acknowledged write is lost. Free {} there, \
+             outside this directory, or raise the quota, and start the node again; it then lets \
+             you delete keys ({error})",
             format_size(self.ballast_bytes)
         );
         let source = io::Error::new(io::ErrorKind::StorageFull, text);
@@ -207,11 +237,23 @@ impl Disk {
 
     async fn keep_watching(&self, keeper: &Weak<GroupKeeper>, router: &Weak<Router>) {
         let (mut errors, mut recovers_until, mut interval) = (0, Instant::now(), Duration::ZERO);
+        let mut quota = QuotaWatch { refusals: 0, measured: Instant::now() };
+        let mut was_at_quota = false;
         loop {
             next_tick(interval).await;
             let Some((keeper, router)) = keeper.upgrade().zip(router.upgrade()) else { return };
             interval = WATCH_INTERVAL;
             let Some(space) = self.publish(&keeper, &router) else { continue };
+            if space.is_at_quota && !was_at_quota {
+                log_repeated!(warn, "a disk quota limits this node, which counts as a full disk");
+            }
+            was_at_quota = space.is_at_quota;
+            if quota.is_due(self.quota_interval(space), quota::refusals(), Instant::now()) {
+                let (ballast, enough) = (self.ballast.clone(), self.needed);
+                let _ = tokio::task::spawn_blocking(move || ballast.measure_quota(enough)).await;
+                (quota.measured, interval) = (Instant::now(), Duration::ZERO);
+                continue;
+            }
             if self.is_scarce_with(space.free_bytes()) {
                 interval = WATCH_INTERVAL_SCARCE;
                 if std::mem::replace(&mut errors, keeper.engine.background_errors()) < errors {
@@ -226,8 +268,11 @@ impl Disk {
             }
             let recovers = Instant::now() < recovers_until;
             let wanted = if recovers { 0 } else { self.wanted_ballast(space) };
-            if let Err(error) = self.resize_ballast(space.ballast_bytes, wanted).await {
-                tracing::warn!(%error, "cannot resize the ballast file");
+            // Another program, or a quota, may leave less than was just reported.
+            if let Err(error) = self.resize_ballast(space.ballast_bytes, wanted).await
+                && !ballast::is_full(&error)
+            {
+                log_repeated!(warn, %error, "cannot resize the ballast");
             }
         }
     }
@@ -241,16 +286,36 @@ impl Disk {
             metrics::gauge!("flotilla_disk_reserve_bytes").set(self.reserve as f64);
             let fitted = engine.fit_write_buffers(free.saturating_sub(self.reserve));
             if let Err(error) = engine.set_disk_scarce(self.is_scarce_with(free)).and(fitted) {
-                tracing::warn!(%error, "cannot adjust compactions to the free disk space");
+                log_repeated!(warn, %error, "cannot adjust compactions to the free disk space");
             }
         }
         let (engine, free_bytes) = (engine.clone(), free.unwrap_or(u64::MAX));
         let space = DiskSpace { free_bytes, is_full: free_bytes < self.reserve };
         tokio::task::spawn_blocking(move || {
             if let Err(error) = engine.reclaim(space, Instant::now()) {
-                tracing::warn!(%error, "cannot free the space of deleted data");
+                log_repeated!(warn, %error, "cannot free the space of deleted data");
             }
         });
+    }
+}
+
+/// Decides when to measure the room below a quota.
+struct QuotaWatch {
+    /// [`quota::refusals`] at the last measurement.
+    refusals: u64,
+    measured: Instant,
+}
+
+impl QuotaWatch {
+    fn is_due(&mut self, interval: Option<Duration>, refusals: u64, now: Instant) -> bool {
+        let is_due = match refusals == self.refusals {
+            true => interval.is_some_and(|it| now >= self.measured + it),
+            false => now >= self.measured + QUOTA_INTERVAL_REFUSING,
+        };
+        if is_due {
+            self.refusals = refusals;
+        }
+        is_due
     }
 }
 
@@ -300,16 +365,32 @@ mod tests {
         assert!(!is_recent(200, 100, 62));
     }
 
+    #[test]
+    fn a_quota_is_measured_only_after_a_refusal_and_while_it_is_close() {
+        let start = Instant::now();
+        let mut watch = QuotaWatch { refusals: 0, measured: start };
+        let mut is_due = |at_quota: bool, refusals, ms| {
+            watch.is_due(
+                at_quota.then_some(QUOTA_INTERVAL_FULL),
+                refusals,
+                start + Duration::from_millis(ms),
+            )
+        };
+        assert!(!is_due(false, 0, 9000));
+        assert!(!is_due(false, 1, 100) && is_due(false, 1, 300) && !is_due(false, 1, 9000));
+        assert!(!is_due(true, 1, 1000) && is_due(true, 1, 2000));
+    }
+
     fn root_disk(ballast_bytes: u64) -> Disk {
         let dir = PathBuf::from("/");
-        Disk { ballast: Ballast::of(&dir), dir, reserve: 100, compaction: 50, ballast_bytes }
+        Disk { ballast: Ballast::of(&dir), dir, reserve: 100, needed: 150, ballast_bytes }
     }
 
     #[test]
     fn the_ballast_gives_way_only_when_the_disk_runs_out() {
         let wanted = |unallocated: u64, held: u64| {
             let (unallocated_bytes, ballast_bytes) = (unallocated << 20, held << 20);
-            let space = Space { total_bytes: 0, unallocated_bytes, ballast_bytes };
+            let space = Space { unallocated_bytes, ballast_bytes, ..Space::default() };
             root_disk(64 << 20).wanted_ballast(space) >> 20
         };
         assert_eq!([wanted(900, 0), wanted(32, 72), wanted(50, 40)], [72, 72, 58]);

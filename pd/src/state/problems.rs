@@ -234,7 +234,10 @@ impl State {
             let running = alive.len();
             let is_lost = |node: &str| voters.iter().any(|it| it.node == node && self.is_lost(it));
             alive.retain(|node| !(self.has_lost_replicas(node) && is_lost(node)));
-            let what_to_do = if alive.len() * 2 > voters.len() {
+            let what_to_do = if alive.len() * 2 > voters.len() && self.needs_stopped_replica(group)
+            {
+                "follow the remedy for the full disk".to_owned()
+            } else if alive.len() * 2 > voters.len() {
                 "a quorum is up and should elect a leader within seconds; if not, check the nodes' \
                  logs and the network between them"
                     .to_owned()

@@ -95,7 +95,7 @@ pub struct NodeDisk {
     pub dir: String,
     /// The size of the file system.
     pub total_bytes: u64,
-    /// The space that the node may still use, including its ballast file.
+    /// The space that the node may still use, including its ballast.
     pub free_bytes: u64,
     /// The node's rows and Raft log.
     pub stored_bytes: u64,
@@ -104,6 +104,9 @@ pub struct NodeDisk {
     /// The groups whose replica has lately refused entries or a snapshot for lack of space.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stopped: Vec<GroupId>,
+    /// A quota that the file system does not show limits `free_bytes`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_at_quota: bool,
 }
 
 impl NodeDisk {

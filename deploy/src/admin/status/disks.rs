@@ -12,7 +12,7 @@ pub fn lines(status: &Status) -> Vec<String> {
             node.name,
             format_size(disk.stored_bytes),
             format_size(disk.free_bytes),
-            format_size(disk.total_bytes),
+            if disk.is_at_quota { "its quota".to_owned() } else { format_size(disk.total_bytes) },
             format_size(disk.reserve_bytes),
             if node.alive { "" } else { " (at its last heartbeat)" }
         ))

@@ -270,7 +270,7 @@ const LOG_AND_STORAGE: &[Metric] = &[
     gauge(
         "flotilla_disk_free_bytes",
         "",
-        "Free space on the file system of the data directory, including the node's ballast file.",
+        "Free space of the data directory, including the node's ballast.",
     ),
     gauge(
         "flotilla_replicas_stopped",

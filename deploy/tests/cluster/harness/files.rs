@@ -20,8 +20,8 @@ pub fn copy(from: &Path, to: &Path) {
 pub fn bytes_in(dir: &Path) -> u64 {
     // Files may be deleted meanwhile.
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        _ if entry.file_name() == flotilla_base::ballast::DIR => 0,
         Ok(found) if found.is_dir() => bytes_in(&entry.path()),
-        _ if entry.file_name() == flotilla_base::ballast::FILE => 0,
         found => found.map_or(0, |found| found.len()),
     };
     std::fs::read_dir(dir).into_iter().flatten().flatten().map(size).sum()

@@ -2,16 +2,20 @@
 //! disk stands in for a full one, except in the slow tests.
 
 use crate::harness::{
-    Demo, Node, Redis, Server, busy, eventually, free_ports, light, metric, noise,
+    Demo, Node, Redis, Server, busy, copy, eventually, free_ports, http_get, light, metric, noise,
+    output_text,
 };
+use flotilla_base::ballast::{Ballast, START_BYTES};
 use flotilla_chaos::disk::SmallDisk;
 use flotilla_chaos::workload::text;
 use flotilla_engine::rocks::{DiskSpace, Engine};
 use flotilla_engine::tuning::EngineConfig;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Instant;
 
 const MORE_THAN_ANY_DISK: i64 = 1 << 50;
+const FILE_SYSTEMS: [&str; 3] = ["ext4", "xfs", "btrfs"];
 const FULL: &str = "the disk is nearly full";
 
 /// Waits until SET is refused for lack of space, with an error that contains `cause`.
@@ -81,13 +85,145 @@ fn start_standalone(disk: &Path, port: u16) -> (Node, Redis) {
     (node, redis)
 }
 
+/// What the node in `disk` holds in its ballast.
+fn ballast_bytes(disk: &Path) -> u64 {
+    Ballast::of(&disk.join("data")).space().unwrap().ballast_bytes
+}
+
+/// Deletes all keys of a node that refuses writes, which must then recover by itself.
+fn assert_deletes_its_way_out(redis: &mut Redis, disk: &Path, whole_ballast: u64) {
+    redis.becomes(&["DEL", "0"], "1");
+    redis.becomes(&["FLUSHALL"], "OK");
+    redis.becomes_despite(&["SET", "k", "v"], "OK", &[FULL]);
+    await_ballast(disk, whole_ballast);
+}
+
+fn await_ballast(disk: &Path, whole_ballast: u64) {
+    eventually("the ballast returns", || match ballast_bytes(disk) {
+        bytes if bytes == whole_ballast => Ok(()),
+        bytes => Err(format!("{bytes} of {whole_ballast} bytes")),
+    });
+}
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_running_node_deletes_its_way_out_on_every_file_system() {
+    let _machine = busy();
+    for kind in FILE_SYSTEMS {
+        println!("on {kind}");
+        let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+        let disk = SmallDisk::mount_as(kind, &temp.path().join("disk"), 3 << 30).unwrap();
+        let (mut node, mut redis) = start_standalone(disk.path(), port);
+        for number in 0..2_400_u64 {
+            redis.becomes(&["SET", &number.to_string(), &text(number, 256 << 10)], "OK");
+        }
+        let whole = ballast_bytes(disk.path());
+        disk.squeeze(0).unwrap();
+        await_refusal(&mut redis, "delete keys");
+        eventually("the ballast has freed space", || match disk.free().unwrap() {
+            free if free > whole / 4 => Ok(()),
+            free => Err(format!("{free} bytes are free")),
+        });
+        assert_deletes_its_way_out(&mut redis, disk.path(), whole);
+        assert!(node.process.terminate().success());
+    }
+}
+
+fn btrfs(words: &[&str], path: &Path) {
+    let output = Command::new("btrfs").args(words).arg(path).output().unwrap();
+    assert!(output.status.success(), "{}", output_text(&output));
+}
+
+/// A subvolume with a quota, which `statvfs` does not show.
+fn volume_with_quota(disk: &SmallDisk, limit: &str) -> PathBuf {
+    let volume = disk.path().join("volume");
+    btrfs(&["quota", "enable"], disk.path());
+    btrfs(&["subvolume", "create"], &volume);
+    btrfs(&["qgroup", "limit", limit], &volume);
+    volume
+}
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_quota_is_a_full_disk_also_after_a_restart() {
+    let _machine = busy();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+    let disk = SmallDisk::mount_as("btrfs", &temp.path().join("disk"), 4 << 30).unwrap();
+    let volume = volume_with_quota(&disk, "1200M");
+    let (mut node, mut redis) = start_standalone(&volume, port);
+    let value = |number| text(number, 256 << 10);
+    redis.becomes(&["SET", "0", &value(0)], "OK");
+    let (whole, mut stored) = (ballast_bytes(&volume), 1);
+    loop {
+        match redis.try_call(&["SET", &stored.to_string(), &value(stored)]) {
+            Ok(_) => stored += 1,
+            Err(why) if why.contains(FULL) => break,
+            Err(why) => assert!(node.process.ended().is_none(), "{why}: {}", node.process.output()),
+        }
+    }
+    eventually("the node names the quota", || {
+        let ready = http_get(&format!("127.0.0.1:{}", port + 2), "/ready");
+        format!("{ready:?}").contains("raise the quota").then_some(()).ok_or(format!("{ready:?}"))
+    });
+    redis.becomes(&["DEL", &(stored - 1).to_string()], "1");
+    // The ballast grows again, which must not hide the quota from the next start.
+    btrfs(&["qgroup", "limit", "1400M"], &volume);
+    await_ballast(&volume, whole);
+    node.process.kill();
+
+    let (mut node, mut redis) = start_standalone(&volume, port);
+    eventually("the node knows of the quota", || {
+        let times = node.process.output().matches("a disk quota limits this node").count();
+        (times == 2).then_some(()).ok_or(node.process.output())
+    });
+    for number in 0..stored - 1 {
+        redis.becomes(&["GET", &number.to_string()], &value(number));
+    }
+    assert_deletes_its_way_out(&mut redis, &volume, whole);
+    assert!(node.process.terminate().success());
+}
+
+/// The flush fails whatever the node releases, so RocksDB itself meets the quota.
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn the_store_resumes_after_a_quota_has_refused_its_flush() {
+    let _machine = busy();
+    let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
+    let disk = SmallDisk::mount_as("btrfs", &temp.path().join("disk"), 4 << 30).unwrap();
+    let volume = volume_with_quota(&disk, "none");
+    // Only RocksDB's files are under the quota.
+    assert!(start_standalone(disk.path(), port).0.process.terminate().success());
+    let (store, moved) = (disk.path().join("data/data"), volume.join("store"));
+    copy(&store, &moved);
+    std::fs::remove_dir_all(&store).unwrap();
+    std::os::unix::fs::symlink(&moved, &store).unwrap();
+    let (mut node, mut redis) = start_standalone(disk.path(), port);
+    let (value, mut stored) = (|number| text(number, 256 << 10), 0);
+    btrfs(&["qgroup", "limit", "1M"], &volume);
+    while !node.process.output().contains("the data store waits for space") {
+        stored += u64::from(redis.try_call(&["SET", &stored.to_string(), &value(stored)]).is_ok());
+        assert!(node.process.ended().is_none() && stored < 4_000, "{}", node.process.output());
+    }
+    btrfs(&["qgroup", "limit", "none"], &volume);
+    redis.becomes(&["SET", "k", "v"], "OK");
+    for number in 0..stored {
+        redis.becomes(&["GET", &number.to_string()], &value(number));
+    }
+    assert!(node.process.terminate().success());
+}
+
 #[test]
 #[ignore = "mounts a file system, which needs root"]
 fn a_standalone_node_deletes_its_way_out_of_a_disk_that_another_program_has_filled() {
-    const VALUES: u64 = 1_600;
     let _machine = busy();
+    FILE_SYSTEMS.into_iter().for_each(restart_on_a_full_disk_and_delete);
+}
+
+fn restart_on_a_full_disk_and_delete(kind: &str) {
+    const VALUES: u64 = 1_600;
+    println!("on {kind}");
     let (temp, port) = (tempfile::tempdir().unwrap(), free_ports(3));
-    let disk = SmallDisk::mount(&temp.path().join("disk"), 2 << 30).unwrap();
+    let disk = SmallDisk::mount_as(kind, &temp.path().join("disk"), 2 << 30).unwrap();
     let (mut node, mut redis) = start_standalone(disk.path(), port);
     let value = |number| text(number, 256 << 10);
     for number in 0..VALUES {
@@ -124,12 +260,11 @@ fn a_node_outlasts_a_program_that_takes_every_freed_block() {
     for number in 0..64 {
         redis.becomes(&["SET", &number.to_string(), &value(number)], "OK");
     }
-    let ballast = disk.path().join("data").join(flotilla_base::ballast::FILE);
     let take_everything = || {
         eventually("the ballast is used up", || {
             disk.squeeze(0).unwrap();
-            let left = ballast.metadata().unwrap().len();
-            (left <= flotilla_base::ballast::START_BYTES).then_some(()).ok_or(left.to_string())
+            let left = ballast_bytes(disk.path());
+            (left <= START_BYTES).then_some(()).ok_or(left.to_string())
         });
         disk.squeeze(0).unwrap();
     };

@@ -10,7 +10,8 @@
 
 use super::{DiskSpace, Engine, EngineError};
 use crate::tuning::COMPACTION_BUFFERS;
-use flotilla_base::ballast::is_disk_full;
+use flotilla_base::ballast::NO_SPACE;
+use flotilla_base::log_repeated;
 use flotilla_base::threads::may_block;
 use rocksdb::{ColumnFamilyDescriptor, DEFAULT_COLUMN_FAMILY_NAME, Options, WriteBatch};
 use std::sync::atomic::Ordering;
@@ -29,8 +30,9 @@ pub(super) fn unused_family() -> ColumnFamilyDescriptor {
 }
 
 impl EngineError {
+    /// RocksDB never resumes after `EDQUOT`, so the `flotilla` binary gives it `ENOSPC` instead.
     fn is_disk_full(&self) -> bool {
-        matches!(self, EngineError::Rocks(error) if is_disk_full(error.as_ref()))
+        matches!(self, EngineError::Rocks(error) if error.as_ref().contains(NO_SPACE))
     }
 }
 
@@ -52,7 +54,8 @@ impl Engine {
         };
         let mut written = write();
         if waits(&written) {
-            tracing::error!(
+            log_repeated!(
+                error,
                 "the disk is full: the data store waits for space, and nothing is lost"
             );
         }

@@ -337,7 +337,8 @@ impl Engine {
         let needed = plan.space_needed(COMPACTION_BUFFERS * self.write_buffer_bytes() as u64);
         if disk.free_bytes < needed {
             // Running out of space would stop RocksDB. A later plan may need less.
-            tracing::warn!(
+            flotilla_base::log_repeated!(
+                warn,
                 needed,
                 free = disk.free_bytes,
                 "no room to compact deleted data: delete more keys, or other files on the disk"

@@ -18,7 +18,8 @@
 use super::format::{FILE_HEADER_BYTES, FileId, Queue};
 use super::mark::HighWaterMark;
 use super::spares::Spares;
-use flotilla_base::ballast::with_room;
+use flotilla_base::ballast::{self, with_room};
+use flotilla_base::log_repeated;
 use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
@@ -78,12 +79,10 @@ fn with_space<T>(
     waits: &AtomicBool,
     mut write: impl FnMut() -> io::Result<T>,
 ) -> io::Result<T> {
-    let is_full = |written: &io::Result<T>| {
-        written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)
-    };
+    let is_full = |written: &io::Result<T>| written.as_ref().is_err_and(ballast::is_full);
     let mut written = with_room(path, &mut write);
     if is_full(&written) && waits.load(Ordering::Relaxed) {
-        tracing::error!("the disk is full: the log waits for space, and nothing is lost");
+        log_repeated!(error, "the disk is full: the log waits for space, and nothing is lost");
     }
     while is_full(&written) && waits.load(Ordering::Relaxed) {
         std::thread::sleep(SPACE_POLL_INTERVAL);
@@ -334,9 +333,9 @@ impl Appender {
 
 /// The engine recognizes a full disk by the word `nospace` in the error.
 fn tag_disk_full(error: io::Error) -> io::Error {
-    match error.kind() {
-        kind @ io::ErrorKind::StorageFull => io::Error::new(kind, format!("nospace: {error}")),
-        _ => error,
+    match ballast::is_full(&error) {
+        true => io::Error::new(error.kind(), format!("nospace: {error}")),
+        false => error,
     }
 }
 
@@ -375,7 +374,8 @@ impl WriteExt for Appender {
         };
         match self.cursor.of.change(allocate) {
             Ok(()) => self.len = self.len.max(from + bytes),
-            Err(Errno::OPNOTSUPP) => {} // the file grows as it is written
+            // The file then grows as it is written. The engine would log each failure, and go on.
+            Err(error) if error == Errno::OPNOTSUPP || ballast::is_full(&error.into()) => {}
             Err(error) => return Err(error.into()),
         }
         Ok(())

@@ -254,7 +254,8 @@ impl Shared {
 fn stop_process(reason: &str) -> ! {
     let meaning = match flotilla_base::ballast::is_disk_full(reason) {
         true => {
-            "its disk is full, and no acknowledged write is lost; free space and start it again"
+            "its disk is full or at a quota, and no acknowledged write is lost; free space and \
+             start it again"
         }
         false => "its log can no longer be trusted",
     };

@@ -14,7 +14,8 @@ use crate::machine::{SnapshotReceiver, SnapshotSink};
 use crate::types::Applied;
 use crate::wire::{IDLE_MAX, SnapshotAnswer, SnapshotPart};
 use bytes::Bytes;
-use flotilla_base::ballast::is_disk_full;
+use flotilla_base::ballast::{is_disk_full, is_full};
+use flotilla_base::log_repeated;
 use flotilla_net::transport::ReplyTo;
 use openraft::storage::Snapshot;
 use std::io;
@@ -75,11 +76,8 @@ pub(crate) async fn run(
         }
         match receiver.take(part).await {
             Ok(answer) => reply.send(Ok(answer.encode())),
-            Err(error)
-                if error.kind() == io::ErrorKind::StorageFull
-                    || is_disk_full(&error.to_string()) =>
-            {
-                tracing::warn!(%error, "a snapshot does not fit on the disk");
+            Err(error) if is_full(&error) || is_disk_full(&error.to_string()) => {
+                log_repeated!(warn, %error, "a snapshot does not fit on the disk");
                 receiver.incoming = None;
                 reply.send(Err(space.snapshot_outgrew_disk()));
             }

@@ -11,6 +11,7 @@
 
 use super::{Integrity, state};
 use crate::router::RoutingTable;
+use flotilla_base::log_repeated;
 use flotilla_base::{checked_json, files};
 use flotilla_raft::log::Log;
 use flotilla_topology::ids::GroupId;
@@ -238,7 +239,7 @@ impl Pass<'_> {
     /// Changes the file. A failure only makes a restart repeat or postpone some reads.
     async fn store(&self, change: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) {
         if let Some(Err(error)) = self.blocking(|stores| change(&stores.dir)).await {
-            tracing::warn!(%error, file = FILE, "cannot save the position of the scrub");
+            log_repeated!(warn, %error, file = FILE, "cannot save the position of the scrub");
         }
     }
 

@@ -16,9 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 fn figures(disk: &NodeDisk, has: &str) -> String {
     format!(
         // Backticks mark commands and names in a line.
-        "`{}` {has} {} free, with a reserve of {}",
+        "`{}` {has} {} free{}, with a reserve of {}",
         one_line(&disk.dir).replace('`', "'"),
         format_size(disk.free_bytes),
+        if disk.is_at_quota { " within its quota" } else { "" },
         format_size(disk.reserve_bytes)
     )
 }
@@ -103,8 +104,13 @@ impl State {
             return parts.join("; ");
         }
         if disk.free_bytes < NodeDisk::RESTART_BELOW_BYTES {
-            let first = "first stop what fills that disk and restart the node, which releases the \
-                         rest of its ballast";
+            let first = match disk.is_at_quota {
+                true => "first raise the quota",
+                false => {
+                    "first stop what fills that disk and restart the node, which releases the \
+                         rest of its ballast"
+                }
+            };
             parts.push(first.to_owned());
         }
         parts.push(self.disk_remedy(node, disk, shortage));
@@ -214,6 +220,9 @@ impl State {
         }
         let (wanted, other) = (space.lacking_with_margin(), disk.other_bytes());
         let free_others = (other >= space.lacking()).then(|| {
+            if disk.is_at_quota {
+                return format!("raise the quota by about {}", format_size(wanted));
+            }
             let [wanted, other] = [wanted.min(other), other].map(format_size);
             format!("free about {wanted} of the {other} that other files take on that disk")
         });

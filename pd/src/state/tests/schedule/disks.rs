@@ -249,6 +249,18 @@ fn groups_that_need_a_stopped_replica_get_a_remedy_that_needs_no_commit() {
 }
 
 #[test]
+fn no_election_is_promised_to_a_group_that_needs_a_stopped_replica() {
+    let mut cluster = Cluster::with_disks("a1 a2 a3", 7);
+    cluster.stop_replicas("a3");
+    cluster.kill("a2");
+    cluster.is_leaderless = true;
+    cluster.run(SILENCE_MS + 2_000);
+    let problems = cluster.problems().concat();
+    assert_says(&problems, &["2 of 3 replicas are up: follow the remedy for the full disk"]);
+    assert!(!problems.contains("should elect"), "{problems}");
+}
+
+#[test]
 fn a_node_whose_ballast_is_gone_is_to_be_restarted_first() {
     let mut cluster = Cluster::with_disks("a1 a2 a3", 14);
     cluster.leave_free("a2", 0);

@@ -32,6 +32,8 @@ pub struct Cluster {
     deleted: BTreeSet<ReplicaId>,
     /// While set, no new replica catches up.
     pub stalled: bool,
+    /// While set, no group has a leader.
+    pub is_leaderless: bool,
     /// Whether voters must obey the spread rule over all datacenters.
     pub spread: bool,
     /// The true size and load of each group. While it is empty, nodes report none.
@@ -76,6 +78,7 @@ impl Cluster {
             started: BTreeMap::new(),
             deleted: BTreeSet::new(),
             stalled: false,
+            is_leaderless: false,
             spread: true,
             figures: BTreeMap::new(),
             capacities: BTreeMap::new(),
@@ -195,7 +198,7 @@ impl Cluster {
 
     fn elect(&mut self, id: GroupId) {
         let raft = &self.groups[&id];
-        if !self.has_majority(&raft.voters) {
+        if self.is_leaderless || !self.has_majority(&raft.voters) {
             self.groups.get_mut(&id).unwrap().leader = None;
         } else if raft.leader.as_ref().is_none_or(|leader| !self.runs(leader)) {
             let leader = raft.voters.iter().find(|voter| self.runs(voter)).unwrap().clone();
