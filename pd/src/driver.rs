@@ -132,6 +132,7 @@ impl DriverHandle {
         self.call(Input::Request {
             process: 0,
             certificate_seconds_left: None,
+            clock_jump: None,
             level,
             load: None,
             request,

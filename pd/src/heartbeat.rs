@@ -5,6 +5,7 @@
 use crate::driver::DriverHandle;
 use crate::server::MALFORMED;
 use crate::state::Input;
+use flotilla_base::clock::ignored_jump;
 use flotilla_net::http::Health;
 use flotilla_net::tls::{Tls, certificate_seconds_left};
 use flotilla_net::transport::{Class, Client, Expect, RpcError, kinds};
@@ -66,6 +67,7 @@ impl Heartbeat {
         let input = Input::OwnHeartbeat {
             name: self.tls.identity().name.clone(),
             certificate_seconds_left: certificate_seconds_left(),
+            clock_jump: ignored_jump(),
             shared: self.shared,
         };
         let answer = tokio::time::timeout(TIMEOUT, self.driver.call(input)).await;
@@ -87,6 +89,7 @@ impl Heartbeat {
         let client = client.get_or_insert_with(|| Client::new(leader.clone(), &self.tls, expect));
         let mut call = Call::new(PdRequest::PdHeartbeat { name: me.name.clone() });
         call.base.certificate_seconds_left = certificate_seconds_left();
+        call.clock_jump = ignored_jump();
         let failed = |error: &dyn std::fmt::Display| format!("the leading PD at {leader}: {error}");
         let payload = serde_json::to_vec(&call).map_err(|error| failed(&error))?;
         match client.call(Class::Control, kinds::PD_CALL, payload.into(), TIMEOUT).await {

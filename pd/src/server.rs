@@ -189,7 +189,8 @@ async fn answer(
             Input::CompareAllFrom(from)
         }
         request => {
-            Input::Request { process, certificate_seconds_left, level, load: call.load, request }
+            let (clock_jump, load) = (call.clock_jump, call.load);
+            Input::Request { process, certificate_seconds_left, clock_jump, level, load, request }
         }
     };
     let mut response = driver.call(input).await.ok_or_else(busy)?;

@@ -8,6 +8,7 @@ mod archives;
 mod beside_options;
 mod calls;
 mod checkpoints;
+mod clocks;
 mod forwarding;
 mod health;
 mod homes;
@@ -35,6 +36,8 @@ pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
 pub use checkpoints::{
     FormerGroups, KeptGroup, NodeCheckpoint, RewindCheckpoint, RewindStart, RewoundNamespace,
 };
+#[doc(hidden)]
+pub use clocks::ClockJump;
 pub use forwarding::{ForwardingFault, ForwardingReport};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,

@@ -247,7 +247,7 @@ fn a_mutual_fence_excuses_only_unreplicated_removals_without_a_home() {
 fn a_key_that_reappears_lacks_the_unreplicated_writes_before_its_removal_but_not_those_after() {
     let judge = |actions: [Action; 2]| {
         let mut run = Run::with(Mode::NoHome, &[add(1)]);
-        actions.into_iter().for_each(|action| _ = run.write(WEST, &[action], ACKNOWLEDGED));
+        actions.into_iter().for_each(|action| run.write(WEST, &[action], ACKNOWLEDGED));
         run.model.fence_each_other(WEST);
         run.judge(&run.state(1), &[])
     };

@@ -11,7 +11,7 @@ const DEPRECATED: [&str; 1] = ["flotilla_clock_ahead_ms"];
 /// All metrics of this process, in Prometheus' text format.
 pub(crate) fn render(recorder: &PrometheusHandle, with_deprecated: bool) -> String {
     expiry::update_metrics();
-    let jump_ms = flotilla_base::clock::ignored_jump_ms();
+    let jump_ms = flotilla_base::clock::ignored_jump().map_or(0, |jump| jump.ahead_ms);
     metrics::gauge!("flotilla_clock_jump_ignored_seconds").set(jump_ms as f64 / 1e3);
     let (version, level) = (env!("CARGO_PKG_VERSION"), FormatLevel::CURRENT.to_string());
     metrics::gauge!("flotilla_build_info", "version" => version, "format_level" => level).set(1.0);

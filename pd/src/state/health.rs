@@ -20,7 +20,7 @@ mod scripts;
 use super::State;
 use super::problems::{Problems, count_groups, named_groups};
 use flotilla_topology::api::{
-    ClusterHealth, MemberHealth, NodeLoad, NodeReport, PdRequest, ReplicaStatus,
+    ClockJump, ClusterHealth, MemberHealth, NodeLoad, NodeReport, PdRequest, ReplicaStatus,
 };
 use flotilla_topology::ids::{GroupId, ReplicaId, Role};
 use replicas::Progress;
@@ -56,6 +56,7 @@ struct Heartbeats {
     count: u64,
     last_ms: u64,
     certificate_seconds_left: Option<i64>,
+    clock_jump: Option<ClockJump>,
 }
 
 /// The node that leads each group with a quorum.
@@ -63,7 +64,12 @@ pub(super) type Leaders<'a> = BTreeMap<GroupId, (&'a str, &'a ReplicaStatus)>;
 
 impl State {
     /// Counts a request if it is a heartbeat.
-    pub(super) fn count_heartbeat(&mut self, request: &PdRequest, certificate: Option<i64>) {
+    pub(super) fn count_heartbeat(
+        &mut self,
+        request: &PdRequest,
+        certificate: Option<i64>,
+        clock_jump: Option<ClockJump>,
+    ) {
         let (role, name) = match request {
             PdRequest::NodeHeartbeat { name, .. } => (Role::Node, name),
             PdRequest::SyncerHeartbeat { name, .. } => (Role::Syncer, name),
@@ -72,7 +78,7 @@ impl State {
         };
         let known = self.live.reports.heartbeats.entry((role, name.clone())).or_default();
         let (count, last_ms) = (known.count + 1, self.live.now_ms);
-        *known = Heartbeats { count, last_ms, certificate_seconds_left: certificate };
+        *known = Heartbeats { count, last_ms, certificate_seconds_left: certificate, clock_jump };
     }
 
     /// Takes a node's report, after its replicas' statuses have been recorded.
@@ -323,6 +329,18 @@ impl State {
                  {remedy}",
                 report.failed_requests
             ));
+        }
+    }
+
+    /// A line for each live member that is ignoring a jump of its clock.
+    pub(super) fn clock_problems(&self, lines: &mut Problems) {
+        for ((role, name), heard) in &self.live.reports.heartbeats {
+            let is_recent =
+                self.live.now_ms.saturating_sub(heard.last_ms) < super::live::SILENCE_MS;
+            if let Some(jump) = heard.clock_jump.filter(|_| is_recent) {
+                let line = format!("the clock of {} `{name}` {jump}", role.as_str());
+                lines.push(line).needs_operator = true;
+            }
         }
     }
 

@@ -153,6 +153,8 @@ pub enum Input {
         process: u64,
         /// Time until the caller's certificate expires, if it reports that.
         certificate_seconds_left: Option<i64>,
+        /// The jump of its clock that the caller is ignoring.
+        clock_jump: Option<flotilla_topology::api::ClockJump>,
         /// The format level of the caller's release.
         level: FormatLevel,
         /// The sizes and loads that come with a node's heartbeat.
@@ -166,6 +168,8 @@ pub enum Input {
         name: String,
         /// Time until its certificate expires.
         certificate_seconds_left: Option<i64>,
+        /// The jump of its clock that it is ignoring.
+        clock_jump: Option<flotilla_topology::api::ClockJump>,
         /// Whether other PDs can use the same store.
         shared: bool,
     },
@@ -395,12 +399,21 @@ impl State {
             Input::NewCopy(input) => next.take_new_copy(input).map(Some),
             Input::Definitions(input) => next.take_definitions(input).map(Some),
             Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
-            Input::OwnHeartbeat { name, certificate_seconds_left, shared } => {
-                Ok(Some(next.own_heartbeat(name, certificate_seconds_left, shared)))
+            Input::OwnHeartbeat { name, certificate_seconds_left, clock_jump, shared } => {
+                let heartbeat = PdRequest::PdHeartbeat { name: name.clone() };
+                next.count_heartbeat(&heartbeat, certificate_seconds_left, clock_jump);
+                Ok(Some(next.own_heartbeat(name, shared)))
             }
-            Input::Request { process, certificate_seconds_left, level, load, request } => {
+            Input::Request {
+                process,
+                certificate_seconds_left,
+                clock_jump,
+                level,
+                load,
+                request,
+            } => {
                 next.take_load(&request, level, load);
-                next.count_heartbeat(&request, certificate_seconds_left);
+                next.count_heartbeat(&request, certificate_seconds_left, clock_jump);
                 next.request_at_level(process, level, request).map(Some)
             }
         };

@@ -28,6 +28,7 @@ type Check = fn(&State, &mut Problems);
 const CHECKS: &[(Topic, Check)] = &[
     (Topic::Local, State::bootstrap_problems),
     (Topic::Members, State::silence_problems),
+    (Topic::Clock, State::clock_problems),
     (Topic::Local, State::foreign_problems),
     (Topic::Local, State::storage_problems),
     (Topic::Members, State::leader_problems),

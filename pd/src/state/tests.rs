@@ -158,6 +158,7 @@ impl World {
     fn ask_as(&mut self, process: u64, request: PdRequest) -> PdResponse {
         let level = FormatLevel::CURRENT;
         self.input(Input::Request {
+            clock_jump: None,
             process,
             certificate_seconds_left: None,
             level,

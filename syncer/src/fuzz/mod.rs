@@ -96,6 +96,7 @@ fn messages() -> Target {
         Message::Marks(vec![flotilla_group::fuzz::sample_mark(); 2]),
         Message::Receiving,
         Message::MeshApplied { mesh: 300 },
+        Message::Clock { wall_ms: 1_800_000_000_000, age_ms: 300 },
     ];
     target("link message", all)
 }

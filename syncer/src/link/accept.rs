@@ -11,10 +11,10 @@ use super::{
 };
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
+use crate::wire::{CLOCK_VERSION, KIND_RELAY, MESH_APPLIED_VERSION, RELAY_VERSION};
 use crate::wire::{
     HISTORY_VERSION, HOMES_VERSION, Hello, LEVEL_VERSION, Message, PeerHomes, Shape,
 };
-use crate::wire::{KIND_RELAY, MESH_APPLIED_VERSION, RELAY_VERSION};
 use flotilla_base::clock;
 use flotilla_group::sync::full::import_request::SyncSnapshotMeta;
 use flotilla_topology::api::View;
@@ -186,7 +186,11 @@ async fn serve(
                         reported_applied = applied;
                         control.send(Message::MeshApplied { mesh: applied });
                     }
-                    let (wall_ms, knows) = (clock::wall_ms(), host.knows());
+                    let clock::Reading { wall_ms, age_ms } = clock::reading();
+                    let knows = host.knows();
+                    if theirs.newest >= CLOCK_VERSION {
+                        control.send(Message::Clock { wall_ms, age_ms });
+                    }
                     let mesh = if theirs.newest > 1 { host.mesh_version() } else { 0 };
                     let reads_level = theirs.newest >= LEVEL_VERSION;
                     let level = if reads_level { host.level() } else { FormatLevel::ONE };

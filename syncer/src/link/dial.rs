@@ -353,6 +353,9 @@ async fn keep(
                     *link.knows.lock() = Some(knows);
                     link.clock.lock().ping(sent_ms, wall_ms, clock::wall_ms());
                 }
+                Ok(Message::Clock { wall_ms, age_ms }) => {
+                    clock::hear(clock::Reading { wall_ms, age_ms });
+                }
                 Ok(Message::Homes(theirs)) => if let Some(take) = take_homes.take() {
                     take(theirs);
                 },

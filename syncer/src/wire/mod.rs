@@ -11,7 +11,8 @@
 //! 4 adds the format level, which each answer to a ping carries, a namespace's colocation and
 //! routing, and the mesh version that all groups have applied. Version 5 adds the homes, with the
 //! live nodes for discovery, dependencies, and single keys in a rejoin. Version 6 adds forwarded
-//! requests. The body of a batch is compressed with zstd if that saves a tenth.
+//! requests, and version 7 the age of a clock. The body of a batch is compressed with zstd if that
+//! saves a tenth.
 //!
 //! The stream of a colocated namespace says so when it opens, for the log and for a full sync. The
 //! receiver refuses it unless it has reached level 2 and has one group for that namespace. Turning
@@ -48,7 +49,7 @@ use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 
 /// Newest wire version that this code reads. Each frame has the lowest version that can express it.
-pub const LINK_VERSION: u8 = 6;
+pub const LINK_VERSION: u8 = 7;
 /// The version that added history checks and progress reports. Older peers are sent neither.
 pub const HISTORY_VERSION: u8 = 3;
 /// The version that added [`Message::MeshApplied`].
@@ -67,6 +68,8 @@ pub const CHANGES_VERSION: u8 = 6;
 pub const SUCCESSION_VERSION: u8 = 6;
 /// The version that added [`Message::Relay`] and [`Message::Drain`].
 pub const RELAY_VERSION: u8 = 6;
+/// The version that added [`Message::Clock`].
+pub const CLOCK_VERSION: u8 = 7;
 /// The most namespaces in [`Message::Homes`]: more than a cluster can have.
 const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
@@ -244,6 +247,13 @@ pub enum Message {
         /// The mesh version.
         mesh: u64,
     },
+    /// The sender's [clock](flotilla_base::clock::Reading), before each pong. Control stream.
+    Clock {
+        /// Its time.
+        wall_ms: u64,
+        /// For how long that time has been in use.
+        age_ms: u64,
+    },
     Batch(Batch),
     /// The receiver has committed everything up to `cursor`.
     Ack {
@@ -355,6 +365,7 @@ wire! { enum Message, "a message kind that this release knows" {
     KIND_RELAY => Relay(body: bytes(RELAYED_BYTES_MAX)),
     29 => Relayed(outcome),
     30 => Drain,
+    31 => Clock { wall_ms: varint, age_ms: varint },
 } irregular {
     KIND_PONG => Pong { sent_ms, wall_ms, knows, mesh, level } with(put_pong, take_pong),
 }}
@@ -394,6 +405,7 @@ impl Message {
                 | FullSyncMessage::Page(_),
             ) => CHANGES_VERSION,
             Message::Relay(_) | Message::Relayed(_) | Message::Drain => RELAY_VERSION,
+            Message::Clock { .. } => CLOCK_VERSION,
             _ => 1,
         };
         frame(version, |out| self.put(out))

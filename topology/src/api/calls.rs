@@ -54,6 +54,10 @@ pub struct Call<R = PdRequest> {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compare_all_from: Option<crate::ids::Incarnation>,
+    /// The jump of the caller's clock that it is ignoring.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clock_jump: Option<super::ClockJump>,
     /// The calling syncer's part of [`Facts::reached_caps`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub reached_caps: BTreeMap<String, u64>,
@@ -77,6 +81,7 @@ impl<R> Call<R> {
             max_size: None,
             end_loading: false,
             copy_step: None,
+            clock_jump: None,
             compare_all_from: None,
             split: None,
             child_sizes: Vec::new(),

@@ -22,6 +22,8 @@ pub enum Topic {
     Staging,
     /// Forwarded writes.
     Forwarding,
+    /// A jump of a clock that a process is ignoring.
+    Clock,
     /// Anything else within the cluster, and any topic of a later release.
     #[serde(other)]
     Local,

@@ -23,6 +23,10 @@ pub enum NextStep {
     Repair,
 }
 
+fn advice_to_fix(cluster: &str, problem: &Problem) -> String {
+    format!("Fix this in `{cluster}`: {}.", problem.text.trim_end_matches('.'))
+}
+
 impl Regions<'_> {
     pub(super) fn next_step(
         &self,
@@ -38,7 +42,9 @@ impl Regions<'_> {
         let may_name_cap = silent.is_empty() && !is_urgent && waits;
         let capped = self.statuses.values().find_map(|at| self.advice_at_cap(at));
         let ask = |name: &str| format!("Find out why the PD of `{name}` does not answer.");
-        let (step, text) = if let Some(advice) = capped.filter(|_| may_name_cap) {
+        let (step, text) = if let Some(advice) = self.advice_on_clocks().filter(|_| waits) {
+            (NextStep::Repair, advice)
+        } else if let Some(advice) = capped.filter(|_| may_name_cap) {
             (NextStep::Repair, advice)
         } else if let Some(remedy) = remedy {
             remedy
@@ -67,6 +73,14 @@ impl Regions<'_> {
         (step, Statement { level, text })
     }
 
+    /// A jump that is right parks links for minutes, and one that is wrong must not last.
+    fn advice_on_clocks(&self) -> Option<String> {
+        self.statuses.values().find_map(|at| {
+            let mut problems = self.facts[&at.map.cluster].problems_of(at).into_iter();
+            Some(advice_to_fix(&at.map.name, &problems.find(|it| it.topic == Topic::Clock)?))
+        })
+    }
+
     /// The advice for one of the problems that need a step of their own.
     fn first_repair(
         &self,
@@ -89,7 +103,7 @@ impl Regions<'_> {
             let is_regional = it.topic.is_regional();
             (is_regional || !may_cause(map.cluster), !is_regional)
         })?;
-        let text = format!("Fix this in `{}`: {}.", map.name, problem.text.trim_end_matches('.'));
+        let text = advice_to_fix(&map.name, problem);
         Some(match problem.topic.is_regional() && self.may_have_isolated_home() {
             true => (NextStep::Wait, await_takeover(&text)),
             false => (NextStep::Repair, text),

@@ -152,6 +152,10 @@ impl Drill<'_> {
         self.members(region).iter().try_for_each(|member| self.world.pause(&member.name))
     }
 
+    pub(super) fn set_clock(&self, region: Name, ahead_ms: i64) -> Result<()> {
+        self.members(region).iter().try_for_each(|it| self.world.shift_clock(&it.name, ahead_ms))
+    }
+
     pub(super) fn set_rate(&self, rate: Option<u64>) -> Result<()> {
         world::directions(&self.world.members()).iter().try_for_each(|(from, to)| {
             self.world.set_path(from, to, Path { rate, ..self.world.path(from, to) })

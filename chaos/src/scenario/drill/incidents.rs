@@ -6,7 +6,7 @@ use super::step::Step;
 use Incident::{ApprovedStops, Cut, CutLink, CutOneWay, EarlyFailover, Failover, Fence};
 use Incident::{ForcedRecovery, Freeze, FreezeProcess, HangDisk, Interrupt, Kill, KillProcess};
 use Incident::{LoseDatagrams, LoseTwo, NodeRepair, Recreate, Repeat, Restore, SecondLoss, Split};
-use Incident::{Switchover, Throttle, Tool, TwoOperators, UnwritableWitness, Wipe};
+use Incident::{StepClock, Switchover, Throttle, Tool, TwoOperators, UnwritableWitness, Wipe};
 use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
 
@@ -32,6 +32,8 @@ pub(super) enum Incident {
     Throttle,
     HangDisk,
     UnwritableWitness,
+    /// The clocks of a region jump ahead by mistake, or are corrected after a start.
+    StepClock,
     Wipe,
     /// A region starts from old disks.
     Restore,
@@ -62,7 +64,7 @@ pub(super) enum Incident {
 }
 
 /// Every incident, with its weight in a mixed drill. Those that take a copy away weigh the most.
-pub(super) const INCIDENTS: [(Incident, u32); 28] = [
+pub(super) const INCIDENTS: [(Incident, u32); 29] = [
     (Kill, 4),
     (KillProcess, 2),
     (Freeze, 2),
@@ -76,6 +78,7 @@ pub(super) const INCIDENTS: [(Incident, u32); 28] = [
     (Throttle, 1),
     (HangDisk, 1),
     (UnwritableWitness, 1),
+    (StepClock, 2),
     (Wipe, 3),
     (Restore, 3),
     (NodeRepair, 1),

@@ -274,6 +274,7 @@ impl<'a> Drill<'a> {
             Step::CutOneWay { region, outgoing } => self.cut_one_way(region, *outgoing),
             Step::CutLink { from, to, both_ways } => self.cut_link(from, to, *both_ways),
             Step::Freeze(region) => self.freeze(region),
+            Step::SetClock(region, ahead_ms) => self.set_clock(region, *ahead_ms),
             Step::LoseHome => self.begin_loss().await,
             Step::AwaitTakeover => self.await_takeover().await,
             Step::AwaitStandby => self.await_standby().await,

@@ -31,6 +31,8 @@ pub(super) enum Step {
     },
     /// Sends SIGSTOP to a region's processes.
     Freeze(Name),
+    /// Sets the clocks of a region so many milliseconds ahead of the true time.
+    SetClock(Name, i64),
     /// Brings a region's processes and network back.
     Start(Name),
     /// Copies a region's directories, for `Restore`.

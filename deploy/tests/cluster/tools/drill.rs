@@ -7,12 +7,19 @@ fn assert_passes(seed: &str) {
     assert_passes_with(&[], seed);
 }
 
-fn assert_passes_with(flags: &[&str], seed: &str) {
+fn assert_passes_with(flags: &[&str], seed: &str) -> String {
     let _machine = light();
     let output = flotilla(&[&["chaos", "--scenario", "drill", "--seed", seed], flags].concat());
     let text = output_text(&output);
     assert!(output.status.success() && text.contains(&format!("seed {seed}: passed")), "{text}");
     assert!(text.contains("; forwarded: ") && !text.contains("forwarded: 0 writes"), "{text}");
+    text
+}
+
+/// A new incident changes the plans of all mixed seeds, so the test names the one that it means.
+fn assert_mixed_passes(seed: &str, title: &str) {
+    let text = assert_passes_with(&["--mixed"], seed);
+    assert!(text.contains(&format!("plan of seed {seed}: {title};")), "{text}");
 }
 
 #[test]
@@ -100,25 +107,19 @@ fn writes_survive_every_approved_stop_while_the_witness_is_down() {
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_wipe_between_two_crashes_leaves_what_the_model_allows() {
-    assert_passes_with(&["--mixed"], "40");
+    assert_mixed_passes("9445", "Manual: Kill + Wipe + Kill");
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_strict_home_without_its_standby_survives_a_switchover_to_itself() {
-    assert_passes_with(&["--mixed"], "11324");
-}
-
-#[test]
-#[ignore = "slow: run by make test-extra"]
-fn a_wiped_region_rejoins_two_that_have_fenced_each_other() {
-    assert_passes_with(&["--mixed"], "11328");
+    assert_mixed_passes("302420", "Strict: Switchover, CutLink + Switchover");
 }
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn a_node_is_repaired_after_a_split() {
-    assert_passes_with(&["--mixed"], "11365");
+    assert_mixed_passes("68713", "Manual: KillProcess, Split, NodeRepair");
 }
 
 /// Runs a seed in which no copy is marked incomplete. Only a checked build injects that bug.

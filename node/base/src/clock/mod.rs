@@ -2,7 +2,7 @@
 //!
 //! Wall time is used for the HLC timestamps of writes and for expiry. Leases and timeouts use
 //! monotonic time (`std::time::Instant`) and never go through this module. A sudden jump ahead is
-//! ignored for some minutes; see `jump`.
+//! ignored for some minutes, unless a peer confirms it; see `jump`.
 //!
 //! Both environment variables are test hooks: no configuration sets them.
 
@@ -10,6 +10,7 @@ mod jump;
 
 pub use jump::{JUMP_FOLLOWED_MAX_MS, JUMP_HOLD_MS};
 
+use flotilla_topology::api::ClockJump;
 use jump::JumpFilter;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
@@ -90,13 +91,45 @@ pub fn wall_ms() -> u64 {
     let shift_ms = shift().load(Ordering::Relaxed);
     let (system_ms, passed_ms) = (system_ms(), PASSED_MS.load(Ordering::Relaxed));
     let recent = (0..UNFILTERED_MS).contains(&system_ms.saturating_sub(passed_ms));
-    shifted(if recent { system_ms } else { filtered().0 }, shift_ms)
+    shifted(if recent { system_ms } else { filtered(None).now_ms }, shift_ms)
 }
 
-/// How far the system's clock has jumped ahead of [`wall_ms`]; 0 unless a jump is being ignored.
-pub fn ignored_jump_ms() -> u64 {
+/// The jump of the system's clock that [`wall_ms`] is ignoring, if any.
+pub fn ignored_jump() -> Option<ClockJump> {
     shift();
-    filtered().1.unsigned_abs()
+    filtered(None).ignored
+}
+
+/// What a process tells its peers about its clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reading {
+    /// Its [`wall_ms`].
+    pub wall_ms: u64,
+    /// For how long that time has been in use; see `jump`.
+    pub age_ms: u64,
+}
+
+/// The reading of this process.
+pub fn reading() -> Reading {
+    let shift_ms = shift().load(Ordering::Relaxed);
+    let Filtered { now_ms, age_ms, .. } = filtered(None);
+    Reading { wall_ms: shifted(now_ms, shift_ms), age_ms: age_ms.unsigned_abs() }
+}
+
+/// Takes the reading that has just arrived from an authenticated peer.
+pub fn hear(peer: Reading) {
+    let shift_ms = shift().load(Ordering::Relaxed);
+    if let (Ok(wall_ms), Ok(age_ms)) = (i64::try_from(peer.wall_ms), i64::try_from(peer.age_ms)) {
+        filtered(Some((wall_ms.saturating_sub(shift_ms), age_ms)));
+    }
+}
+
+/// Whether the kernel takes its clock for synchronised, as NTP and PTP daemons tell it.
+#[allow(unsafe_code)]
+pub fn is_synchronised() -> std::io::Result<bool> {
+    // SAFETY: the structure holds only integers, and with `modes` at 0 the call only fills it in.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    if state < 0 { Err(std::io::Error::last_os_error()) } else { Ok(state != libc::TIME_ERROR) }
 }
 
 /// The system's wall clock, with the jumps that a test asks for.
@@ -108,9 +141,16 @@ fn system_ms() -> i64 {
     real.saturating_add(OFFSET_MS.load(Ordering::Relaxed))
 }
 
-/// The time to use, and how far the system's clock is ahead of it.
+/// What the jump filter makes of the system's clock.
+struct Filtered {
+    now_ms: i64,
+    age_ms: i64,
+    ignored: Option<ClockJump>,
+}
+
+/// `peer` is the time of a peer, and its age.
 #[cold]
-fn filtered() -> (i64, i64) {
+fn filtered(peer: Option<(i64, i64)>) -> Filtered {
     let mut guard = FILTER.lock();
     // In this order, a pause between the two readings cannot look like a jump ahead. `Boottime`
     // keeps running while the machine is suspended, so waking up is no jump either.
@@ -118,22 +158,24 @@ fn filtered() -> (i64, i64) {
     let boot = clock_gettime(ClockId::Boottime);
     let monotonic_ms = boot.tv_sec * 1_000 + boot.tv_nsec / 1_000_000;
     let filter = guard.get_or_insert_with(|| JumpFilter::new(system_ms, monotonic_ms));
-    let was_ignoring = filter.is_ignoring();
-    let now_ms = filter.read(system_ms, monotonic_ms);
-    let (ignoring, ahead_ms) = (filter.is_ignoring(), system_ms.saturating_sub(now_ms));
-    PASSED_MS.store(if ignoring { i64::MAX } else { system_ms }, Ordering::Relaxed);
+    let was_ignoring = filter.ignores_for_ms(monotonic_ms).is_some();
+    let mut now_ms = filter.read(system_ms, monotonic_ms);
+    if let Some(peer) = peer {
+        filter.hear(peer, system_ms, monotonic_ms);
+        now_ms = filter.read(system_ms, monotonic_ms);
+    }
+    let ignored = filter
+        .ignores_for_ms(monotonic_ms)
+        .map(|left_ms| ClockJump::new(system_ms.abs_diff(now_ms), left_ms.unsigned_abs()));
+    let age_ms = filter.age_ms(monotonic_ms);
+    PASSED_MS.store(if ignored.is_some() { i64::MAX } else { system_ms }, Ordering::Relaxed);
     drop(guard);
-    match (was_ignoring, ignoring) {
-        (false, true) => tracing::warn!(
-            "the system clock jumped {} s ahead, which is ignored for {} s: correct the clock, or \
-             restart this process if the new time is right",
-            ahead_ms / 1_000,
-            JUMP_HOLD_MS / 1_000
-        ),
-        (true, false) => tracing::info!("following the system clock again"),
+    match (was_ignoring, ignored) {
+        (false, Some(jump)) => tracing::warn!("the system clock {jump}"),
+        (true, None) => tracing::info!("following the system clock again"),
         _ => {}
     }
-    (now_ms, ahead_ms)
+    Filtered { now_ms, age_ms, ignored }
 }
 
 fn shifted(real_ms: i64, shift_ms: i64) -> u64 {

@@ -364,6 +364,7 @@ impl Core {
         let mut call = Call::new(request);
         (call.base.seen_epoch, call.base.process) = (self.seen_epoch(), self.process);
         call.base.certificate_seconds_left = crate::tls::certificate_seconds_left();
+        call.clock_jump = flotilla_base::clock::ignored_jump();
         match attached {
             Attached::Nothing => {}
             Attached::Split(request, sizes) => {

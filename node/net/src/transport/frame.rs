@@ -7,6 +7,7 @@
 
 use super::stats::Meter;
 use bytes::{Bytes, BytesMut};
+use flotilla_base::clock::Reading;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -81,9 +82,16 @@ impl Frame {
         Frame { id, kind: 0, sort, payload: payload.into() }
     }
 
-    /// A ping or pong, with the wall clock.
-    pub fn with_clock(sort: Sort, id: u64, wall_ms: u64) -> Frame {
-        Frame::plain(sort, id, wall_ms.to_be_bytes().to_vec())
+    /// A ping or pong, with the wall clock and its age. Releases before 0.6.0 send only the former,
+    /// and ignore what follows it.
+    pub fn with_clock(sort: Sort, id: u64, Reading { wall_ms, age_ms }: Reading) -> Frame {
+        Frame::plain(sort, id, [wall_ms, age_ms].map(u64::to_be_bytes).concat())
+    }
+
+    /// The clock in a ping or pong. That of an earlier release has no age, so it confirms no jump.
+    pub fn clock(&self) -> Option<Reading> {
+        let mut numbers = self.payload.as_chunks().0.iter().copied().map(u64::from_be_bytes);
+        Some(Reading { wall_ms: numbers.next()?, age_ms: numbers.next().unwrap_or(0) })
     }
 
     /// Bytes on the wire, before encryption.

@@ -3,8 +3,11 @@
 use super::frame::{Frame, FrameReader, Sort, hello, read_hello};
 use super::{Class, RpcRefused, kinds};
 use bytes::{Bytes, BytesMut};
+use flotilla_base::clock::Reading;
 use flotilla_base::codec::DecodeError;
 use flotilla_base::fuzz::Target;
+
+const CLOCK: Reading = Reading { wall_ms: 99, age_ms: 7 };
 
 /// The transport's fuzz targets.
 pub fn targets() -> Vec<Target> {
@@ -24,8 +27,11 @@ fn frames() -> Vec<Vec<Frame>> {
         payload: Bytes::from_static(b"payload"),
     };
     let sorts = [Sort::Answer, Sort::Refusal, Sort::Hello, Sort::Welcome, Sort::Goodbye];
-    let mut all =
-        vec![request, Frame::with_clock(Sort::Ping, 1, 99), Frame::with_clock(Sort::Pong, 1, 99)];
+    let mut all = vec![
+        request,
+        Frame::with_clock(Sort::Ping, 1, CLOCK),
+        Frame::with_clock(Sort::Pong, 1, CLOCK),
+    ];
     all.extend(sorts.map(|sort| Frame::plain(sort, u64::MAX, Bytes::new())));
     let mut values: Vec<Vec<Frame>> = all.iter().map(|frame| vec![frame.clone()]).collect();
     values.push(all);

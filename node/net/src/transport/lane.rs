@@ -466,7 +466,7 @@ fn handle(lane: &Lane, pings: &PingTracker, frame: Frame) -> io::Result<()> {
         Sort::Answer => Ok(frame.payload),
         Sort::Refusal => Err(refusal(lane, &frame.payload).map_err(invalid)?),
         Sort::Ping => {
-            lane.push_ping_frame(Frame::with_clock(Sort::Pong, frame.id, clock::wall_ms()));
+            lane.push_ping_frame(Frame::with_clock(Sort::Pong, frame.id, clock::reading()));
             return Ok(());
         }
         Sort::Pong => {
@@ -500,10 +500,9 @@ fn refusal(lane: &Lane, payload: &[u8]) -> Result<RpcError, flotilla_base::codec
 }
 
 fn note_pong(lane: &Lane, pings: &PingTracker, frame: &Frame) {
-    let Some(there_ms) = frame.payload.first_chunk().map(|bytes| u64::from_be_bytes(*bytes)) else {
-        return;
-    };
-    if let Some(clock) = pings.pong(frame.id, there_ms, clock::wall_ms()) {
+    let Some(there) = frame.clock() else { return };
+    clock::hear(there);
+    if let Some(clock) = pings.pong(frame.id, there.wall_ms, clock::wall_ms()) {
         let peer = lane.target.expect.to_string();
         let class = lane.class.as_str();
         let rtt = clock.rtt.as_secs_f64();
@@ -523,7 +522,7 @@ async fn ping_loop(lane: &Lane, pings: &PingTracker) -> io::Result<()> {
         if pings.silent_for() > SILENCE_MAX {
             return Err(timed_out("the peer stopped responding"));
         }
-        lane.push_ping_frame(Frame::with_clock(Sort::Ping, pings.ping(), clock::wall_ms()));
+        lane.push_ping_frame(Frame::with_clock(Sort::Ping, pings.ping(), clock::reading()));
         next_tick(PING_INTERVAL).await;
     }
 }

@@ -373,11 +373,11 @@ async fn read_loop(
                     serve(conn, shared, peer, frame);
                 }
                 Sort::Ping => {
-                    conn.push(Frame::with_clock(Sort::Pong, frame.id, clock::wall_ms()));
+                    conn.push(Frame::with_clock(Sort::Pong, frame.id, clock::reading()));
                 }
                 Sort::Pong => {
-                    let there_ms = frame.payload.first_chunk().map(|b| u64::from_be_bytes(*b));
-                    let there_ms = there_ms.unwrap_or_default();
+                    let there_ms =
+                        frame.clock().inspect(|it| clock::hear(*it)).map_or(0, |it| it.wall_ms);
                     conn.pings.pong(frame.id, there_ms, clock::wall_ms());
                 }
                 _ => {
@@ -411,7 +411,7 @@ async fn ping_loop(conn: &Conn) -> io::Result<()> {
         if !stalled && conn.pings.silent_for() > SILENCE_MAX {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the peer stopped responding"));
         }
-        conn.push(Frame::with_clock(Sort::Ping, conn.pings.ping(), clock::wall_ms()));
+        conn.push(Frame::with_clock(Sort::Ping, conn.pings.ping(), clock::reading()));
         next_tick(PING_INTERVAL).await;
     }
 }

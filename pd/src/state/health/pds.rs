@@ -5,7 +5,6 @@
 use crate::state::live::SILENCE_MS;
 use crate::state::problems::Problems;
 use crate::state::{Done, Refusal, State, refuse};
-use flotilla_topology::api::PdRequest;
 use flotilla_topology::ids::Role;
 
 /// PDs that a cluster may have on record.
@@ -13,13 +12,7 @@ const PDS_MAX: usize = 32;
 
 impl State {
     /// The heartbeat of this PD itself. `shared` says whether other PDs can use the same store.
-    pub(in crate::state) fn own_heartbeat(
-        &mut self,
-        name: String,
-        certificate: Option<i64>,
-        shared: bool,
-    ) -> Done {
-        self.count_heartbeat(&PdRequest::PdHeartbeat { name: name.clone() }, certificate);
+    pub(in crate::state) fn own_heartbeat(&mut self, name: String, shared: bool) -> Done {
         self.live.reports.own_name = Some(name.clone());
         if let Some(reason) = self.behind() {
             return Done::Behind(reason);

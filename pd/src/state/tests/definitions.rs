@@ -20,7 +20,17 @@ fn linked(wall_ms: u64) -> State {
 fn ask(state: &State, request: PdRequest) -> State {
     let (process, certificate_seconds_left, level) = (0, None, FormatLevel::CURRENT);
     state
-        .step(0, Input::Request { process, certificate_seconds_left, level, load: None, request })
+        .step(
+            0,
+            Input::Request {
+                clock_jump: None,
+                process,
+                certificate_seconds_left,
+                level,
+                load: None,
+                request,
+            },
+        )
         .state
 }
 

@@ -79,6 +79,7 @@ impl Cluster {
         }
         let report = Some(self.reports[node].clone());
         self.world.input(Input::Request {
+            clock_jump: None,
             process: 0,
             certificate_seconds_left: None,
             level: FormatLevel::CURRENT,
@@ -432,6 +433,7 @@ fn a_deaf_syncer_that_reports_no_lag_loses_its_groups() {
 fn a_dead_pd_is_a_problem_also_for_its_successor_until_it_is_removed() {
     let mut cluster = Cluster::new(false);
     let own = |name: &str, shared| Input::OwnHeartbeat {
+        clock_jump: None,
         name: name.into(),
         certificate_seconds_left: None,
         shared,
@@ -467,6 +469,7 @@ fn a_certificate_is_a_notice_in_its_last_month_and_a_problem_in_its_last_week() 
     let mut with = |seconds| {
         let request = PdRequest::SyncerHeartbeat { name: "s1".into(), links: None, views: vec![] };
         cluster.world.input(Input::Request {
+            clock_jump: None,
             load: None,
             process: 0,
             certificate_seconds_left: Some(seconds),

@@ -12,6 +12,7 @@ fn report(world: &mut World, state: LinkState, detail: String) {
         let (replicas, mut load) = (world.statuses(name), NodeLoad::new(Vec::new(), None));
         load.incomplete.push(IncompleteGroup::new(group, false));
         world.input(Input::Request {
+            clock_jump: None,
             process: 0,
             certificate_seconds_left: None,
             level: FormatLevel::CURRENT,

@@ -33,6 +33,7 @@ impl World {
 
     fn ask_at(&mut self, level: FormatLevel, request: PdRequest) -> PdResponse {
         let input = Input::Request {
+            clock_jump: None,
             process: 0,
             certificate_seconds_left: None,
             level,

@@ -35,6 +35,7 @@ fn creation(name: &str, limit: SizeLimit) -> PdRequest {
 fn heartbeat(world: &mut World, node: &str, groups: Vec<GroupLoad>) {
     let replicas = world.statuses(node);
     world.input(Input::Request {
+        clock_jump: None,
         process: 0,
         certificate_seconds_left: None,
         level: FormatLevel::CURRENT,

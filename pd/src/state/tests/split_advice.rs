@@ -21,6 +21,7 @@ fn with_jobs() -> World {
 fn heartbeat(world: &mut World, node: &str, load: NodeLoad) {
     let (replicas, report) = (world.statuses(node), Some(NodeReport::default()));
     world.input(Input::Request {
+        clock_jump: None,
         process: 0,
         certificate_seconds_left: None,
         level: FormatLevel::CURRENT,

@@ -50,6 +50,7 @@ fn report(world: &mut World, change: impl Fn(&mut NodeLoad, &mut NodeReport)) {
             (NodeLoad::new(groups, Some(600 * MIB)), NodeReport::default());
         change(&mut load, &mut report);
         world.input(Input::Request {
+            clock_jump: None,
             process: 0,
             certificate_seconds_left: None,
             level: FormatLevel::CURRENT,

@@ -7,7 +7,7 @@ use crate::scenario::drill::names::{EAST, HOMELESS, Name, WITNESS};
 use crate::scenario::drill::plan::{self, NOTICE, command_delay, pick};
 use crate::scenario::drill::step::{Damage, Step};
 use crate::scenario::drill::{repairs, splits, tools};
-use Step::{Advise, Collect, Kill, Run, Start, WaitMs, Wipe};
+use Step::{Advise, Collect, Kill, Run, SetClock, Start, WaitMs, Wipe};
 use flotilla_topology::ids::Role;
 use rand::Rng;
 use rand::rngs::SmallRng;
@@ -15,6 +15,9 @@ use rand::seq::{IndexedRandom, SliceRandom};
 
 /// Status has 10 s to notice a damaged member.
 const NOTICE_DAMAGE: Step = WaitMs(8000);
+/// Both steps are too large to be followed unless a peer confirms them.
+const WRONG_JUMP_MS: i64 = 3_600_000;
+const SLOW_CLOCK_MS: i64 = 30_000;
 
 /// What happens between two incidents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -152,6 +155,7 @@ impl EpisodePlan {
                 self.steps.push(Step::Throttle);
                 self.absent.push(Absence { site: "", end: Step::Unthrottle, is_dead: false });
             }
+            I::StepClock => self.step_clock(rng)?,
             I::Wipe | I::Restore => self.replace_disks(incident, rng)?,
             I::Fence => self.fence(rng)?,
             I::Failover => {
@@ -260,6 +264,19 @@ impl EpisodePlan {
         }
         self.take_away(site, Step::Inject(damage));
         self.steps.push(NOTICE_DAMAGE);
+        Some(())
+    }
+
+    /// A region starts with slow clocks, which are then corrected, or its clocks jump and return.
+    fn step_clock(&mut self, rng: &mut SmallRng) -> Option<()> {
+        let region = self.victim(rng)?;
+        // A process that restarts during a jump takes the wrong time, as those of a return may.
+        if self.steps.is_empty() && rng.random() {
+            self.steps.push(SetClock(region, WRONG_JUMP_MS));
+        } else {
+            self.steps.extend([Kill(region), SetClock(region, -SLOW_CLOCK_MS), Start(region)]);
+        }
+        self.steps.extend([WaitMs(rng.random_range(1000..5000)), SetClock(region, 0)]);
         Some(())
     }
 

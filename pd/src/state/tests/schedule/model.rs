@@ -260,6 +260,7 @@ impl Cluster {
         let request = PdRequest::NodeHeartbeat { name: node.to_owned(), replicas, report };
         let (process, certificate_seconds_left, level) = (1, None, FormatLevel::CURRENT);
         self.world.input(Input::Request {
+            clock_jump: None,
             process,
             certificate_seconds_left,
             level,
