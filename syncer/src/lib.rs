@@ -38,6 +38,8 @@ mod compat;
 
 #[doc(hidden)]
 pub use compat::*;
+#[doc(hidden)]
+pub use link::transport::UdpBuffers;
 pub use process::Syncer;
 pub use process::config::Config;
 pub use process::ports::StartError;

@@ -9,6 +9,7 @@ mod fenced_rejoin;
 mod full_state;
 mod link_ops;
 mod lost_history;
+mod nat;
 mod recipes;
 mod regions;
 mod rejoin;

@@ -6,24 +6,41 @@ use super::{LinkError, transport};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use quinn::Endpoint;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 /// Each address gets this head start on the next, so that usually only the first is dialed.
 const STAGGER: Duration = Duration::from_millis(250);
 
-/// The listening endpoint if it has the address's family, or else a new one.
-pub(super) fn endpoint_for(listening: &Endpoint, to: SocketAddr) -> Result<Endpoint, LinkError> {
-    match listening.local_addr() {
-        Ok(local) if local.is_ipv4() == to.is_ipv4() => Ok(listening.clone()),
-        _ => transport::dialing_endpoint(to),
-    }
+/// The port from which a dial leaves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    /// The listening port, if that has the peer's address family.
+    Listening,
+    /// A port that the system picks, on the listening address.
+    NewPort,
+}
+
+pub(super) fn endpoint_for(
+    listening: &Endpoint,
+    source: Source,
+    to: SocketAddr,
+) -> Result<Endpoint, LinkError> {
+    let own = listening.local_addr().ok().filter(|own| own.is_ipv4() == to.is_ipv4());
+    let mut from = match own {
+        Some(_) if source == Source::Listening => return Ok(listening.clone()),
+        Some(own) => own,
+        None if to.is_ipv4() => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        None => (Ipv6Addr::UNSPECIFIED, 0).into(),
+    };
+    from.set_port(0);
+    transport::dialing_endpoint(from)
 }
 
 /// The first attempt that succeeds. If none does, a refusal says more than an unreachable address.
-pub(super) async fn first_to_answer<T, F: Future<Output = Result<T, LinkError>>>(
-    addresses: Vec<SocketAddr>,
-    attempt: impl Fn(SocketAddr) -> F,
+pub(super) async fn first_to_answer<A, T, F: Future<Output = Result<T, LinkError>>>(
+    addresses: Vec<A>,
+    attempt: impl Fn(A) -> F,
 ) -> Result<T, LinkError> {
     let mut attempts = FuturesUnordered::new();
     for (address, turn) in addresses.into_iter().zip(0..) {

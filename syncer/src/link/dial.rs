@@ -3,8 +3,12 @@
 //!
 //! The first syncer to dial follows from a hash of this syncer's name and cluster. Syncers with
 //! consecutive numbers in their names start at different ones.
+//!
+//! A dial leaves from the listening port, on which firewalls may rely. A NAT on the way may keep an
+//! entry for that port which leads nowhere, and which each attempt renews. So after some attempts
+//! without an answer, each is also made from a new port.
 
-use super::addresses::{endpoint_for, first_to_answer};
+use super::addresses::{Source, endpoint_for, first_to_answer};
 use super::bandwidth::Limiter;
 use super::congestion::Meter;
 use super::relay::Load;
@@ -39,6 +43,8 @@ const PONG_TIMEOUT: Duration = Duration::from_secs(30);
 const PINGS_UNANSWERED_MAX: u32 = 64;
 /// A link counts as silent after this fraction of its ping timeout: at least two missed pings.
 const SILENT_FRACTION: u32 = 3;
+/// After this many dials in a row without an answer, a new port is tried too.
+const UNANSWERED_DIALS_MAX: u32 = 2;
 /// How often the peer is asked for its assignments.
 const HOMES_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -119,10 +125,19 @@ impl Dialer {
         let _gauges = Gauges(self.peer.borrow().name.clone());
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let (mut turn, mut kept_for) = (first_turn(self.tls.identity()), KEPT_FOR);
-        let mut record = self.peer.clone();
+        let (mut record, mut unanswered) = (self.peer.clone(), 0u32);
         loop {
             let peer = record.borrow_and_update().clone();
-            let reason = match self.connect(&peer, turn, kept_for).await {
+            let sources = match unanswered < UNANSWERED_DIALS_MAX {
+                true => &[Source::Listening][..],
+                false => &[Source::Listening, Source::NewPort],
+            };
+            let connected = self.connect(&peer, (turn, sources), kept_for).await;
+            unanswered = match connected {
+                Err(LinkError::Lost(_)) => unanswered.saturating_add(1),
+                _ => 0,
+            };
+            let reason = match connected {
                 Ok((link, control)) => {
                     let at = link.connection.remote_address();
                     tracing::info!(peer = %peer.name, %at, "link is up");
@@ -170,19 +185,20 @@ impl Dialer {
     async fn connect(
         &self,
         peer: &PeerCluster,
-        turn: usize,
+        (turn, sources): (usize, &[Source]),
         kept_for: Duration,
     ) -> Result<(Arc<Link>, Wire), LinkError> {
         let none = || LinkError::Lost(format!("cluster {} has no syncer addresses", peer.name));
         let address = peer.syncers.get(turn % peer.syncers.len().max(1)).ok_or_else(none)?;
         let within = dial_timeout(peer.rtt_ms);
         let silent = move |_| LinkError::Lost(format!("no answer within {within:?}"));
-        let attempt = |to| async move {
-            timeout(within, self.dial(peer, to, kept_for)).await.map_err(silent)?
+        let attempt = |path| async move {
+            timeout(within, self.dial(peer, path, kept_for)).await.map_err(silent)?
         };
         let result = async {
             let addresses = Resolver::system().resolve(address).await.map_err(LinkError::lost)?;
-            first_to_answer(addresses, attempt).await
+            let paths = sources.iter().flat_map(|from| addresses.iter().map(|to| (*from, *to)));
+            first_to_answer(paths.collect(), attempt).await
         };
         result.await.map_err(|error| match error {
             LinkError::Lost(why) => LinkError::Lost(format!("{address}: {why}")),
@@ -193,12 +209,12 @@ impl Dialer {
     async fn dial(
         &self,
         peer: &PeerCluster,
-        address: SocketAddr,
+        (source, address): (Source, SocketAddr),
         kept_for: Duration,
     ) -> Result<(Arc<Link>, Wire), LinkError> {
         let meter = Arc::<Meter>::default();
         let config = transport::client_config(&self.tls, peer.rtt_ms, Arc::clone(&meter))?;
-        let endpoint = endpoint_for(&self.endpoint, address)?;
+        let endpoint = endpoint_for(&self.endpoint, source, address)?;
         let connecting =
             endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
         let connection = connecting.await.map_err(LinkError::handshake)?;

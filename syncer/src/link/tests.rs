@@ -283,6 +283,40 @@ async fn a_link_needs_the_right_cluster_role_and_authority() {
     assert!(why.contains("dialed cluster 2"), "{why}");
 }
 
+/// A relay to `to` that passes the packets of the first source that it sees, or else of any other.
+async fn filter_by_source(to: SocketAddr, passes_first: bool, from: Instant) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
+    tokio::spawn(async move {
+        let (mut buffer, mut first, mut client) = (vec![0; 65_536], None, to);
+        while let Ok((len, source)) = socket.recv_from(&mut buffer).await {
+            if source == to {
+                let _ = socket.send_to(&buffer[..len], client).await;
+            } else if (*first.get_or_insert(source) == source) == passes_first
+                && Instant::now() >= from
+            {
+                client = source;
+                let _ = socket.send_to(&buffer[..len], to).await;
+            }
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_passes_a_stale_nat_entry_and_a_firewall_that_wants_the_listening_port() {
+    let ca = authority();
+    let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
+    let west = listen(&tls(WEST), Arc::new(Sink { knows: EAST, ..Sink::default() }));
+    // By then the dialer has begun to try new ports.
+    let later = Instant::now() + 3 * super::dial_timeout(Some(10.0));
+    let stale = filter_by_source(west, false, Instant::now()).await;
+    let strict = filter_by_source(west, true, later).await;
+    for mut link in [stale, strict].map(|path| dial(&tls(EAST), path, 10.0)) {
+        up(&mut link).await;
+    }
+}
+
 #[test]
 fn numbered_syncers_dial_different_syncers_first() {
     let first = |n| first_turn(&identity(EAST, Role::Syncer, &format!("east-s{n}"))) % 3;

@@ -7,11 +7,13 @@
 use super::congestion::{CappedBbr, Meter};
 use super::{IDLE_TIMEOUT, KEEP_ALIVE, LinkError, STREAMS_MAX, ping_timeout};
 use flotilla_net::tls::Tls;
+use flotilla_topology::units::format_size;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{ClientConfig, Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TransportConfig};
 use quinn::{TokioRuntime, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,26 +91,70 @@ pub fn endpoint(listen: SocketAddr, tls: &Tls, memory: u64) -> Result<Endpoint, 
     server.migration(true);
     let bind = |source| LinkError::Bind { addr: listen.to_string(), source };
     let socket = socket(listen).map_err(bind)?;
+    match UdpBuffers::granted() {
+        Ok(buffers) if buffers.are_small() => tracing::warn!("{buffers}"),
+        Ok(buffers) => tracing::info!("{buffers}"),
+        Err(error) => tracing::warn!(%error, "cannot read the size of the UDP buffers"),
+    }
     Endpoint::new(EndpointConfig::default(), Some(server), socket, Arc::new(TokioRuntime))
         .map_err(bind)
 }
 
-/// An endpoint that only dials, from any port of this address's family.
-pub fn dialing_endpoint(to: SocketAddr) -> Result<Endpoint, LinkError> {
-    let any: SocketAddr = match to {
-        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
-    };
-    let failed = |error| LinkError::Lost(format!("cannot open a socket for {to}: {error}"));
-    let socket = socket(any).map_err(failed)?;
+/// An endpoint that only dials.
+pub fn dialing_endpoint(from: SocketAddr) -> Result<Endpoint, LinkError> {
+    let failed = |error| LinkError::Lost(format!("cannot open a socket on {}: {error}", from.ip()));
+    let socket = socket(from).map_err(failed)?;
     Endpoint::new(EndpointConfig::default(), None, socket, Arc::new(TokioRuntime)).map_err(failed)
 }
 
-fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
-    let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
+/// The buffers that this machine gives a link's socket. They are displayed with any remedy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct UdpBuffers {
+    receive_bytes: usize,
+    send_bytes: usize,
+}
+
+impl UdpBuffers {
+    /// Asks the kernel, with a socket that is never bound.
+    pub fn granted() -> std::io::Result<UdpBuffers> {
+        let socket = unbound_socket(Domain::IPV4)?;
+        // Linux reports twice the size that was set.
+        let (receive, send) = (socket.recv_buffer_size()?, socket.send_buffer_size()?);
+        Ok(UdpBuffers { receive_bytes: receive / 2, send_bytes: send / 2 })
+    }
+
+    /// Whether either is smaller than a link wants.
+    pub fn are_small(&self) -> bool {
+        self.receive_bytes.min(self.send_bytes) < SOCKET_BUFFER_BYTES
+    }
+}
+
+impl fmt::Display for UdpBuffers {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [receive, send] =
+            [self.receive_bytes, self.send_bytes].map(|it| format_size(it as u64));
+        write!(out, "links get UDP buffers of {receive} to receive and {send} to send")?;
+        match self.are_small() {
+            true => write!(
+                out,
+                ", which can slow a fast link: set net.core.rmem_max and net.core.wmem_max to \
+                 {SOCKET_BUFFER_BYTES}"
+            ),
+            false => Ok(()),
+        }
+    }
+}
+
+fn unbound_socket(domain: Domain) -> std::io::Result<Socket> {
+    let socket = Socket::new(domain, Type::DGRAM, Some(Protocol::UDP))?;
     // Best effort: the kernel caps the sizes at the system's limit.
     let _ = socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES);
     let _ = socket.set_send_buffer_size(SOCKET_BUFFER_BYTES);
+    Ok(socket)
+}
+
+fn socket(listen: SocketAddr) -> std::io::Result<std::net::UdpSocket> {
+    let socket = unbound_socket(Domain::for_address(listen))?;
     if listen.is_ipv6() {
         // `[::]` then accepts IPv4 peers too, whatever the system's default.
         let _ = socket.set_only_v6(false);
@@ -126,6 +172,16 @@ mod tests {
     fn the_stream_window_follows_the_memory_within_bounds() {
         let windows = [4 << 20, 256 << 20, 512 << 20, u64::MAX].map(stream_window);
         assert_eq!(windows, [2 << 20, 8 << 20, 16 << 20, 16 << 20]);
+    }
+
+    #[test]
+    fn small_buffers_are_named_with_their_settings() {
+        let small =
+            UdpBuffers { receive_bytes: 1 << 20, send_bytes: SOCKET_BUFFER_BYTES }.to_string();
+        assert!(small.contains("1.0 MiB to receive") && small.contains("rmem_max"), "{small}");
+        let whole =
+            UdpBuffers { receive_bytes: SOCKET_BUFFER_BYTES, send_bytes: SOCKET_BUFFER_BYTES };
+        assert!(!whole.are_small() && !whole.to_string().contains("rmem_max"));
     }
 
     #[test]
