@@ -71,6 +71,9 @@ pub struct Config {
     /// How long the data from before a rewind is kept, as in a node's file.
     #[serde(default, deserialize_with = "lenient::duration")]
     pub keep_before_rewind: Option<Duration>,
+    /// A leader asks a majority before every read, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub quorum_reads: bool,
     /// The Redis version that HELLO and INFO report, as in a node's file.
     #[serde(default)]
     pub redis_version: Option<String>,
@@ -330,6 +333,7 @@ impl Config {
             protected_mode: false,
             bdbs_ignore_home: false,
             keep_before_rewind: None,
+            quorum_reads: false,
             redis_version: None,
             cluster_port_keys: None,
             raft_threads: None,
@@ -415,6 +419,7 @@ impl Config {
         settings.options.protected_mode = self.protected_mode;
         settings.options.bdbs_ignore_home = self.bdbs_ignore_home;
         settings.options.keep_before_rewind = self.keep_before_rewind;
+        settings.options.quorum_reads = self.quorum_reads;
         settings.options.redis_version = self.redis_version.clone();
         settings.options.cluster_port_keys = self.cluster_port_keys;
         settings.options.raft_threads = self.raft_threads;
@@ -531,6 +536,7 @@ mod tests {
             protected_mode = 'yes'
             bdbs_ignore_home = true
             keep_before_rewind = '2h'
+            quorum_reads = true
             redis_version = '7.4.0'
             cluster_port_keys = 'All'
             raft_threads = 3

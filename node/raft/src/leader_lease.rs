@@ -12,7 +12,8 @@
 //! until the leader has applied every commit index that it has sent to other replicas, so a client
 //! never reads older data at the leader than it has read at a follower. A leader drops its lease
 //! before it transfers leadership. A sole voter always has a lease, and a leader that is not a
-//! voter never has one.
+//! voter never has one. With `quorum_reads` the lease has no length: a read needs acknowledgements
+//! of messages that were sent after it began, which relies on no clock's rate.
 //!
 //! OpenRaft makes one exception to the voters' promise: they may vote for that same leader in a later
 //! term. It has stopped serving by then, and campaigns only after an election timeout, or after a

@@ -59,4 +59,9 @@ pub trait Network: Send + Sync + 'static {
     fn lease_waits(&self) -> LeaseWaits {
         LeaseWaits::default()
     }
+
+    /// Whether a leader asks a majority before every read, instead of relying on its lease.
+    fn reads_need_quorum(&self) -> bool {
+        false
+    }
 }

@@ -40,6 +40,10 @@ impl Settings {
                 return Err(ConfigError::Invalid(vec![format!("{key} needs listen.resp")]));
             }
         }
+        if self.options.quorum_reads && self.config.read_lease_ms > 0 {
+            let why = "read_lease_ms relies on clocks, so it must be 0 with quorum_reads";
+            return Err(ConfigError::Invalid(vec![why.to_owned()]));
+        }
         self.options.validate()
     }
 
@@ -156,6 +160,10 @@ pub struct Options {
     /// and deletes those that exist. Default: `"24h"`.
     #[serde(deserialize_with = "lenient::duration")]
     pub keep_before_rewind: Option<Duration>,
+    /// A leader asks a majority before every read, which is safe on [machines that
+    /// pause](../concepts/guarantees.md#paused-machines). Set it on all nodes. Default: `false`.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub quorum_reads: bool,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.

@@ -64,6 +64,8 @@ pub struct RoutingTable {
     /// Rate limit for the log entries sent to replicas that are catching up after an outage.
     catch_up: Pace,
     lease_waits: LeaseWaits,
+    /// `quorum_reads`. It is set before any group starts.
+    pub(crate) quorum_reads: std::sync::OnceLock<bool>,
     map: ArcSwapOption<ClusterMap>,
     new_maps: Notify,
     pub(super) policies: Policies,
@@ -119,6 +121,7 @@ impl RoutingTable {
             script_time_limit: TimeLimit::default(),
             catch_up,
             lease_waits: LeaseWaits::default(),
+            quorum_reads: Default::default(),
             map: ArcSwapOption::empty(),
             new_maps: Notify::new(),
             policies: Policies::default(),
@@ -341,6 +344,10 @@ impl Clocks for RoutingTable {
 impl Network for RoutingTable {
     fn lease_waits(&self) -> LeaseWaits {
         self.lease_waits.clone()
+    }
+
+    fn reads_need_quorum(&self) -> bool {
+        self.quorum_reads.get() == Some(&true)
     }
 
     fn has_room(&self, group: GroupId, bytes: usize) -> bool {

@@ -1,6 +1,6 @@
 //! Nodes that answer reads by a lease, without asking the leader, never answer anything old.
 
-use crate::harness::{Demo, Redis, alone, eventually, metric, show};
+use crate::harness::{Demo, Redis, alone, eventually, metric, show, signal};
 
 const ROUNDS: u32 = 10;
 
@@ -68,5 +68,29 @@ fn a_write_is_read_at_once_at_nodes_that_held_a_lease() {
         }
         assert!(now() >= end, "it ended early");
     }
+    demo.stop();
+}
+
+/// A frozen majority is to the leader as if its own clocks had stood still: its lease would hold.
+#[test]
+fn with_quorum_reads_a_leader_answers_no_read_without_its_majority() {
+    let _machine = alone();
+    let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
+    let names = ["east-n1", "east-n2", "east-n3"];
+    for name in names {
+        demo.restart_with(name, |config| _ = config.insert("quorum_reads".into(), true.into()));
+        demo.wait_healthy();
+    }
+    demo.redis("east", 0).becomes(&["SET", "key", "v"], "OK");
+    (0..3).for_each(|node| demo.redis("east", node).becomes(&["GET", "key"], "v"));
+    let leader = demo.leader_of("east", "key");
+    let mut redis = demo.redis("east", leader);
+    let followers = Vec::from_iter((0..3).filter(|it| *it != leader).map(|it| demo.pid(names[it])));
+    assert_eq!(redis.call(&["GET", "key"]), "v");
+    followers.iter().for_each(|pid| signal("-STOP", *pid));
+    let read = redis.try_call(&["GET", "key"]);
+    followers.iter().for_each(|pid| signal("-CONT", *pid));
+    assert!(read.is_err(), "{read:?}");
+    redis.becomes(&["GET", "key"], "v");
     demo.stop();
 }

@@ -68,6 +68,8 @@ struct Inner {
     /// The term in which this replica transferred its leadership; 0 for none.
     transferred_term: AtomicU64,
     grants: Grants,
+    /// How long a read relies on an acknowledgement: [`LEASE`], or not at all.
+    read_lease: Duration,
     advertised: CommitNotifier,
     transfers: Transfers,
     parking: Arc<Parking>,
@@ -206,7 +208,7 @@ impl RaftGroup {
         if self.inner.parking.note_use() && self.inner.parking.is_parked() {
             return None;
         }
-        self.leads_until(Moment::now()).then(|| self.inner.advertised.index())
+        self.serves_until(Moment::now()).then(|| self.inner.advertised.index())
     }
 
     /// As [`RaftGroup::leased_index`], for monitoring: it neither wakes the group nor keeps it
@@ -215,7 +217,7 @@ impl RaftGroup {
     pub fn monitored_index(&self) -> Option<u64> {
         let leads = match self.inner.parking.parked() {
             Some(Parked::Leads) => self.has_working_leader(self.inner.settings.lease()),
-            _ => self.leads_until(Moment::now()),
+            _ => self.leads_since(Moment::now().before(LEASE)),
         };
         leads.then(|| self.inner.advertised.index())
     }
@@ -225,11 +227,15 @@ impl RaftGroup {
     /// [`READ_LEASE_MAX`](crate::follower_lease::READ_LEASE_MAX).
     pub fn grant_read_lease(&self, length: Duration) -> bool {
         let now = Moment::now();
-        self.inner.grants.grant(length, now, || self.leads_until(now.after(with_drift(length))))
+        self.inner.grants.grant(length, now, || self.serves_until(now.after(with_drift(length))))
     }
 
-    fn leads_until(&self, end: Moment) -> bool {
-        let term = self.inner.reader.leads_since(end.before(LEASE));
+    fn serves_until(&self, end: Moment) -> bool {
+        self.leads_since(end.before(self.inner.read_lease))
+    }
+
+    fn leads_since(&self, since: Moment) -> bool {
+        let term = self.inner.reader.leads_since(since);
         term.is_some_and(|term| self.inner.reader.has_begun(term) && !self.has_handed_over(term))
     }
 
@@ -262,11 +268,12 @@ impl RaftGroup {
 
     async fn confirmed_index(&self) -> Result<LogId, NotLeader> {
         let (asked, lease) = (Moment::now(), self.inner.settings.lease());
-        let mut ack_age = LEASE;
+        let mut ack_age = self.inner.read_lease;
+        let since = asked.before(ack_age);
         loop {
             let option = LinearizerOption::new(Some(ack_age), true).with_wait_timeout(lease);
             match self.inner.raft.get_read_linearizer(option).await {
-                Ok(linearizer) if self.inner.reader.leads_since(asked.before(LEASE)).is_some() => {
+                Ok(linearizer) if self.inner.reader.leads_since(since).is_some() => {
                     self.inner.parking.woken();
                     return Ok(convert::log_id(Some(linearizer.read_log_id().log_id())));
                 }

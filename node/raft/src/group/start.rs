@@ -7,7 +7,7 @@ use crate::completions::Completions;
 use crate::election_timer::{Duty, ElectionTimer};
 use crate::follower_lease::Grants;
 use crate::force::Expelled;
-use crate::leader_lease::LeaseAcks;
+use crate::leader_lease::{LEASE, LeaseAcks};
 use crate::log::{AnyLog, Log};
 use crate::machine::StateMachine;
 use crate::network::Links;
@@ -138,6 +138,7 @@ async fn run(start: Start, log: AnyLog, machine: Box<dyn StateMachine>) -> Start
         });
     }
     let inner = Inner {
+        read_lease: if network.reads_need_quorum() { Duration::ZERO } else { LEASE },
         group,
         me,
         settings,
