@@ -8,6 +8,7 @@ pub mod export;
 pub mod find;
 pub mod fresh;
 pub mod hints;
+pub mod host;
 pub mod import;
 mod login;
 pub mod member;

@@ -39,7 +39,7 @@ mod tests {
         ("status, lag, verify, census, operations, definitions diff", "only reads"),
         ("link list, member list, namespace list, user list", "only reads"),
         ("backup, export", "changes no copy in a cluster"),
-        ("cert authority, cert issue, cert show, config check", "reaches no cluster"),
+        ("cert authority, cert issue, cert show, config check, host check", "reaches no cluster"),
         ("topology check, topology render, completions, man", "reaches no cluster"),
         ("link add, link resume, link rewind, link merge, namespace sync", "only replicates"),
         ("link return", "lifts a fence, but orders no rewind"),

@@ -16,7 +16,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 6] = [
         &["recover", "link", "switchover", "failover", "failback", "cut-off", "definitions"],
     ),
     ("Data", &["namespace", "backup", "restore", "export", "import", "clean"]),
-    ("Setup", &["topology", "config", "cert", "member", "user", "completions", "man"]),
+    ("Setup", &["topology", "config", "host", "cert", "member", "user", "completions", "man"]),
     ("Testing", &["demo", "demo-ctl", "chaos", "simulate", "fuzz", "bench"]),
 ];
 

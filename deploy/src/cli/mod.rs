@@ -37,7 +37,7 @@ pub struct Cli {
 const EXIT_CODES: &str = "\
 Exit codes: 0 success, or the answer is yes; 1 failure, or the answer is no; 2 usage error;
 3 cannot connect; 5 timeout; 6 still converging, or partly unreachable; 7 interrupted;
-8 finished, but skipped the keys that it listed.";
+8 finished, but skipped what it listed.";
 
 impl Cli {
     /// Parses the arguments of this process. Prints help or a usage error and exits if need be.
@@ -129,6 +129,8 @@ pub enum Command {
     Cert(cert::CertArgs),
     /// Check a configuration file, and show the values in effect.
     Config(crate::admin::config::ConfigArgs),
+    /// Check this machine before the first start.
+    Host(crate::admin::host::HostArgs),
     /// Check a topology file, or render it into configuration, certificates and an inventory.
     Topology(topology::TopologyArgs),
     /// Print the completion script for a shell.
@@ -218,6 +220,7 @@ impl Command {
             // Every error of `cert` comes from its arguments.
             Command::Cert(args) => cert::run(args).map_err(exit::Exit::usage_chain),
             Command::Config(args) => crate::admin::config::run(args),
+            Command::Host(args) => crate::admin::host::run(args),
             Command::Topology(args) => topology::run(args),
             Command::Completions(args) => help::completions(&args, Cli::command()),
             Command::Man(args) => help::man(&args, Cli::command()),

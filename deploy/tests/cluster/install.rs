@@ -7,6 +7,7 @@ mod demo_load;
 mod demo_sentinel;
 mod hangup;
 mod helm;
+mod host_check;
 mod library;
 mod playbooks;
 pub mod release;

@@ -62,10 +62,8 @@ pub fn run(args: ConfigArgs) -> anyhow::Result<ExitCode> {
     let Command::Check { file, kind, json } = args.command;
     let text = read_text(&file).map_err(Exit::usage)?;
     let kind = kind.map_or_else(|| detect(&file, &text), Ok);
-    // The report has the warnings that loading logs.
-    let quiet = tracing::subscriber::NoSubscriber::new();
     let report = match &kind {
-        Ok(kind) => tracing::subscriber::with_default(quiet, || check(*kind, &file, &text)),
+        Ok(kind) => check_quietly(*kind, &file, &text),
         Err(error) => Err(ConfigError::Invalid(vec![error.clone()])),
     };
     let mut report = report.unwrap_or_else(|error| Report::invalid(&error));
@@ -86,6 +84,28 @@ impl Checked {
         let kind = name.as_ref().map_or("configuration", |name| name.get_name());
         format!("{} is {} valid {kind} file", self.file, if self.ok { "a" } else { "not a" })
     }
+}
+
+/// The report on the file of a server, or why it has none. A witness has the role of a PD.
+pub(super) fn server_report(file: &Path) -> Result<(Role, Report), String> {
+    let text = read_text(file).map_err(|error| error.to_string())?;
+    let named = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
+    if !text.trim_start().starts_with('{') {
+        flotilla_base::config::read_toml::<toml::Table>(file).map_err(|error| named(&error))?;
+    }
+    let (kind, role) = match detect(file, &text).ok() {
+        Some(kind @ Kind::Node) => (kind, Role::Node),
+        Some(kind @ Kind::Syncer) => (kind, Role::Syncer),
+        Some(kind @ (Kind::Pd | Kind::Witness)) => (kind, Role::Pd),
+        _ => return Err(named(&"it is not the file of a node, PD, syncer or witness")),
+    };
+    Ok((role, check_quietly(kind, file, &text).map_err(|error| named(&error))?))
+}
+
+/// The report has the warnings that loading logs.
+fn check_quietly(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {
+    let quiet = tracing::subscriber::NoSubscriber::new();
+    tracing::subscriber::with_default(quiet, || check(kind, file, text))
 }
 
 fn check(kind: Kind, file: &Path, text: &str) -> Result<Report, ConfigError> {

@@ -4,13 +4,14 @@
 mod ports;
 mod servers;
 
+pub use ports::Listener;
 pub use servers::{node, pd, syncer, witness};
 
 use flotilla_base::config::{ConfigError, absolute, hide_credentials, read_text};
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Stands in for a password.
 const HIDDEN: &str = "(hidden)";
@@ -24,6 +25,15 @@ pub struct Report {
     pub warnings: Vec<String>,
     /// What makes the file unusable.
     pub problems: Vec<String>,
+    /// The fixed ports that the server opens.
+    #[serde(skip)]
+    pub listeners: Vec<Listener>,
+    /// The server's directory.
+    #[serde(skip)]
+    pub data_dir: Option<PathBuf>,
+    /// The free space that a node needs there.
+    #[serde(skip)]
+    pub disk_bytes_needed: Option<u64>,
     /// The keys whose values are sizes.
     #[serde(skip)]
     sizes: Vec<String>,

@@ -1,4 +1,5 @@
-//! Finds the TCP ports of one server that collide, without binding or resolving anything.
+//! Lists the ports of one server, and finds those that collide, without binding or resolving
+//! anything.
 
 use super::Report;
 use std::net::{IpAddr, SocketAddr};
@@ -12,10 +13,25 @@ enum Collision {
     Certain,
 }
 
+/// A port that a server opens.
+#[derive(Debug, Clone)]
+pub struct Listener {
+    /// The key that sets it.
+    pub key: String,
+    pub address: String,
+    pub is_udp: bool,
+}
+
 impl Report {
+    pub(super) fn listens(&mut self, key: &str, address: &str, is_udp: bool) {
+        let listener = Listener { key: key.to_owned(), address: address.to_owned(), is_udp };
+        self.listeners.extend(fixed_port(address).map(|_| listener));
+    }
+
     /// Reports each pair of these keys and TCP addresses that cannot both be bound.
     fn distinct_ports(&mut self, listeners: &[(&str, &str)]) {
         for (index, (key, address)) in listeners.iter().enumerate() {
+            self.listens(key, address, false);
             for (other_key, other) in &listeners[index + 1..] {
                 let both = format!("{key} ({address}) and {other_key} ({other}) use the same port");
                 match collision(address, other) {

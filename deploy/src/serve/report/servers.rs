@@ -2,7 +2,7 @@
 
 use super::Report;
 use crate::serve::witness::WitnessConfig;
-use flotilla_base::config::{hide_credentials, placeholder_warning};
+use flotilla_base::config::{absolute, hide_credentials, placeholder_warning};
 use flotilla_net::tls::TlsFiles;
 use flotilla_node::config::{Config as NodeConfig, Scheduling};
 use flotilla_topology::lenient::is_address;
@@ -50,6 +50,7 @@ impl Report {
 
     fn dir(&mut self, dir: Option<&Path>) {
         self.path("dir", dir);
+        self.data_dir = dir.map(absolute);
         if dir.is_some_and(|dir| dir.starts_with("~")) {
             self.warnings.push(
                 "dir is inside a directory named `~`, because one exists in the working directory"
@@ -80,6 +81,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.pds(&config.pd);
     config.addresses().iter().for_each(|(key, address)| report.address(key, address));
     report.node_ports(settings);
+    report.disk_bytes_needed = Some(config.disk_bytes_needed());
     report.set("cluster_port_keys", options.cluster_port_keys.map(|keys| keys.word()));
     report.set("protected_mode", options.protected_mode);
     report.set("raft_threads", Some(settings.raft_threads()).filter(|count| *count > 0));
@@ -96,6 +98,7 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("cluster_follows_home", options.cluster_follows_home);
     report.set("bdbs_ignore_home", options.bdbs_ignore_home);
     report.set("keep_before_rewind", format!("{:?}", settings.keep_before_rewind()));
+    report.set("quorum_reads", options.quorum_reads);
     report.set("redis_version", options.redis_version.as_deref());
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());
@@ -219,6 +222,7 @@ pub fn syncer(settings: &flotilla_syncer::Settings) -> Report {
     report.pds(&config.pd);
     // `listen.link` is UDP, so it may have the number of either.
     report.rpc_and_http_ports(&config.listen.rpc, &config.listen.http);
+    report.listens("listen.link", &config.listen.link, true);
     let advertised = config.advertise.as_ref().unwrap_or(&config.listen);
     for (table, all) in [("listen", &config.listen), ("advertise", advertised)] {
         for (key, address) in [("rpc", &all.rpc), ("link", &all.link), ("http", &all.http)] {

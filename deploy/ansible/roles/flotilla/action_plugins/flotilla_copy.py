@@ -3,7 +3,8 @@
 Ansible's `copy` takes several SSH commands for each file, and stages it in the SSH user's home.
 
   files  the `source`, `path`, `owner` and `mode` of each file
-  check  a `binary` and `roles`: only check temporary copies of the files with these
+  check  a `binary` and `roles`: only check temporary copies of the files with these; the host is
+         checked for the roles in `starting`, with a warning for each finding
 """
 
 from __future__ import annotations
@@ -27,5 +28,8 @@ class ActionModule(ActionBase):
         contents = [base64.b64encode(Path(file["source"]).read_bytes()).decode() for file in files]
         arguments = {"files": files, "contents": contents, **check}
         if check:
-            return dict(self._execute_module("flotilla_check", arguments, task_vars=task_vars))
+            checked = dict(self._execute_module("flotilla_check", arguments, task_vars=task_vars))
+            for text in checked.get("host_warnings", []):
+                self._display.warning(f"host check on {task_vars['inventory_hostname']}: {text}")
+            return checked
         return {**result, **self._execute_module("flotilla_write", arguments, task_vars=task_vars)}

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import subprocess
 import tempfile
 from pathlib import Path
@@ -16,6 +17,7 @@ description: Used by flotilla_copy.
 options:
   binary: {description: The program to try., type: str}
   roles: {description: The processes whose configuration it must accept., type: list, elements: str}
+  starting: {description: The processes to check the host for., type: list, elements: str}
   files: {description: The path that each file will have., type: list, elements: dict}
   contents: {description: The content of each in Base64., type: list, elements: str}
 """
@@ -42,11 +44,25 @@ def stage(folder: str, files: dict[str, bytes]) -> None:
         copies[path].write_bytes(content)
 
 
+def host_warnings(binary: str, files: list[str]) -> list[str]:
+    """What `flotilla host check` finds or cannot check. None of it stops a deployment."""
+    argv = [binary, "host", "check", "--json", *files]
+    try:
+        done = subprocess.run(argv, capture_output=True, timeout=RUN_SECONDS_MAX, check=False)
+        checks = json.loads(done.stdout)["checks"]
+    except (OSError, subprocess.TimeoutExpired, ValueError):
+        return ["it gave no result, as with a binary before 0.6.0"]
+    # The units set their own limit on open files.
+    faults = (it for it in checks if it["result"] != "ok" and it["check"] != "open-files")
+    return [it["text"] for it in faults]
+
+
 def main() -> None:
     module = AnsibleModule(
         argument_spec={
             "binary": {"type": "str"},
             "roles": {"type": "list", "elements": "str"},
+            "starting": {"type": "list", "elements": "str", "default": []},
             "files": {"type": "list", "elements": "dict"},
             "contents": {"type": "list", "elements": "str", "no_log": True},
         }
@@ -64,7 +80,9 @@ def main() -> None:
                 output(binary, "config", "check", f"{folder}/{role}.toml")
             except (OSError, subprocess.TimeoutExpired) as error:
                 module.fail_json(msg=f"the new configuration of the {role} is refused: {error}")
-    module.exit_json(changed=False)
+        starting = [f"{folder}/{role}.toml" for role in module.params["starting"]]
+        found = host_warnings(binary, starting) if starting else []
+    module.exit_json(changed=False, host_warnings=found)
 
 
 if __name__ == "__main__":

@@ -48,6 +48,7 @@
     check:
       binary: /usr/local/bin/flotilla{{ '' if flotilla_plan.binary is none else '.new' }}
       roles: "{{ flotilla_plan.start | union(flotilla_plan.restart) }}"
+      starting: "{{ flotilla_plan.start }}"
   when: flotilla_plan.start | union(flotilla_plan.restart) | length > 0 and not ansible_check_mode
 
 - name: Copy the configuration, certificates and units
