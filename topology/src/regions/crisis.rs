@@ -346,7 +346,7 @@ impl Regions<'_> {
     }
 
     /// A failover to the candidate that lacks the least, if any has a whole copy of all that moves.
-    fn fail_over(
+    pub(super) fn fail_over(
         &self,
         lost: ClusterId,
         candidates: impl IntoIterator<Item = ClusterId>,

@@ -205,6 +205,7 @@ impl<'a> Regions<'a> {
     /// A cluster that has fenced this one and is fenced by it, if each has taken homes from the other.
     pub fn rival(&self, id: ClusterId) -> Option<ClusterId> {
         let own = self.statuses.get(&id)?;
+        own.homes().iter().find(|it| it.home.cluster == id)?;
         let is_cut_off =
             |id| own.homes().iter().any(|home| self.cut_off_ms(id, &home.namespace).is_some());
         let fencing = self.others(id).filter(|other| other.has_fenced(id));

@@ -42,7 +42,9 @@ impl Regions<'_> {
         let may_name_cap = silent.is_empty() && !is_urgent && waits;
         let capped = self.statuses.values().find_map(|at| self.advice_at_cap(at));
         let ask = |name: &str| format!("Find out why the PD of `{name}` does not answer.");
-        let (step, text) = if let Some(advice) = self.advice_on_clocks().filter(|_| waits) {
+        let (step, text) = if let Some(advice) =
+            self.advice_on_clocks().filter(|_| waits || !is_urgent)
+        {
             (NextStep::Repair, advice)
         } else if let Some(advice) = capped.filter(|_| may_name_cap) {
             (NextStep::Repair, advice)

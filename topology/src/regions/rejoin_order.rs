@@ -35,15 +35,48 @@ impl Regions<'_> {
         let is_left = |peer: &&ClusterStatus| {
             peers.iter().any(|at| peer.must_rejoin(at) || at.has_fenced(peer.map.cluster))
         };
-        let homes = self.namespaces(|_| true).into_iter().filter_map(|name| self.home(name));
-        let homes = Vec::from_iter(homes.map(|it| it.home.cluster));
-        peers.iter().copied().filter(is_left).min_by_key(|it| homes.contains(&it.map.cluster))
+        peers.iter().copied().filter(is_left).min_by_key(|it| self.is_any_home(it.map.cluster))
+    }
+
+    /// A namespace in which a cluster must be rewound, and its home, if these peers of the cluster
+    /// have given that home up. A takeover of another namespace does that to one that it cannot move.
+    #[doc(hidden)]
+    pub fn given_up_home(
+        &self,
+        id: ClusterId,
+        peers: &[&ClusterStatus],
+    ) -> Option<(&str, ClusterId)> {
+        self.namespaces(|info| info.spec.synced).into_iter().find_map(|name| {
+            let home = self.home(name)?.home.cluster;
+            let is_given_up =
+                home != id && is_given_up(peers, home) && !self.excluders(home, name).is_empty();
+            (is_given_up && self.cut_off_ms(id, name).is_some()).then_some((name, home))
+        })
+    }
+
+    fn is_any_home(&self, id: ClusterId) -> bool {
+        let mut homes = self.namespaces(|_| true).into_iter().filter_map(|name| self.home(name));
+        homes.any(|it| it.home.cluster == id)
     }
 
     /// The step without which the rejoin of a cluster would be refused.
     pub(super) fn before_rejoin(&self, id: ClusterId) -> Option<Steps> {
         let own = *self.statuses.get(&id)?;
-        let counted = Vec::from_iter(self.others(id).filter(|it| !own.has_fenced(it.map.cluster)));
+        // A failback first lifts the cluster's own fence of a home that has gone on without it.
+        let will_count = |it: &&ClusterStatus| {
+            !own.has_fenced(it.map.cluster)
+                || (it.has_fenced(id) && self.is_any_home(it.map.cluster))
+        };
+        let counted = Vec::from_iter(self.others(id).filter(will_count));
+        if let Some((namespace, home)) = self.given_up_home(id, &counted)
+            && !self.is_any_home(id)
+        {
+            let candidates = counted.iter().map(|it| it.map.cluster).filter(|it| *it != home);
+            return Some(match self.runs(home) {
+                true => self.rejoin(home),
+                false => self.fail_over(home, candidates, namespace),
+            });
+        }
         let mut peers = counted.clone();
         peers.retain(|it| !is_given_up(&counted, it.map.cluster));
         let second = self.second_to_rejoin(&peers)?.map.cluster;

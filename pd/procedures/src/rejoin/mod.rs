@@ -267,6 +267,14 @@ impl Rejoin<'_> {
     ) -> anyhow::Result<()> {
         let all = snapshot.statuses.values().map(|it| &it.cluster);
         let peers = Vec::from_iter(all.filter(|it| it.map.cluster != self.cluster));
+        let regions = snapshot.regions();
+        if let Some((namespace, home)) = regions.given_up_home(self.cluster, &peers) {
+            bail!(
+                "refused: `{}`, the home of `{namespace}`, is fenced, and must first return or be \
+                 replaced: see `flotilla status`",
+                regions.name(home)
+            );
+        }
         let counted = peers.iter().map(|it| it.map.cluster).chain(snapshot.silent.keys().copied());
         for id in Vec::from_iter(counted.filter(|id| is_given_up(&peers, *id))) {
             self.operate(self.cluster, id, LinkOp::Fence, report).await?;

@@ -72,3 +72,37 @@ fn a_standby_of_the_later_home_is_intact_although_the_earlier_one_has_fenced_bot
     let defects = [EAST, WEST, NORTH].map(|id| Regions::of(&all).defect(id, "jobs"));
     assert_eq!(defects, [Some(Defect::Fenced), None, None]);
 }
+
+#[test]
+fn a_fenced_home_returns_or_is_replaced_before_another_cluster_is_rewound_to_it() {
+    let mut all = mesh();
+    for (at, peer) in [(0, WEST), (0, NORTH), (2, WEST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    assign(&mut all[0], NORTH, HomeState::ReadOnly);
+    assign(&mut all[1], EAST, HomeState::ReadOnly);
+    assign(&mut all[2], NORTH, HomeState::Open);
+    health(&mut all[0]).homes[0].cut_off.push(CutOff { cluster: WEST, at_ms: NOW_MS });
+    health(&mut all[0]).safe_times[0].peer = NORTH;
+    let step = |all: &[Status]| Regions::of(all).worded(Regions::of(all).rejoin(WEST)).0;
+    assert_eq!(step(&all), "Run `flotilla link rejoin north`.");
+    all[0].links[1].state = LinkState::Disconnected;
+    all[1].links[1].state = LinkState::Disconnected;
+    let without_north = step(&all[..2]);
+    assert!(without_north.contains("`flotilla failover --to east`"), "{without_north}");
+}
+
+#[test]
+fn two_clusters_that_have_fenced_the_later_home_rejoin_it_one_at_a_time() {
+    let mut all = mesh();
+    for (at, peer) in [(0, NORTH), (1, NORTH), (2, EAST), (2, WEST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    assign(&mut all[0], EAST, HomeState::Open);
+    assign(&mut all[1], EAST, HomeState::ReadOnly);
+    assign(&mut all[2], NORTH, HomeState::Open);
+    health(&mut all[2]).homes[0].cut_off.push(CutOff { cluster: EAST, at_ms: NOW_MS });
+    assert_eq!(command(&all), "link fence west --cluster east");
+    set_standing(&mut all[0], WEST, Standing::Fenced);
+    assert_eq!(command(&all), "failback --to east");
+}
