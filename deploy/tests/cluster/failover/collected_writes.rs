@@ -151,3 +151,43 @@ fn collected_deletes_in_the_new_home_stand_and_a_passed_expiry_is_reported() {
     assert_eq!(skipped(&result), "lock changed, session changed");
     ends_with(demo, "EXISTS kept lock session; GET new", "0; v");
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_file_that_was_saved_against_a_region_that_was_cut_off_brings_back_no_deleted_key() {
+    let _machine = light();
+    let demo =
+        Demo::start(&["--datacenters", "east,west,north", "--nodes", "1", "--partitions", "1"]);
+    let does = |line: &str| demo.does_when_possible(&Vec::from_iter(line.split(' ')));
+    let fail_back = |region: &str, file: &str| {
+        does(&format!("failback --to {region} --keep-homes --out {}", demo.file(file).display()))
+    };
+    does("namespace home default west");
+    demo.wait_healthy();
+    demo.ctl(&["isolate", "east"]);
+    // East then never hears that north has become the home.
+    does("link fence east --cluster north");
+    demo.redis("west", 0).becomes(&["SET", "session", "s"], "OK");
+    demo.redis("north", 0).becomes(&["GET", "session"], "s");
+    demo.ctl(&["kill", "west"]);
+    does("failover --to north --force");
+    demo.redis("north", 0).becomes(&["DEL", "session"], "1");
+    demo.has_collected("north");
+    demo.ctl(&["kill", "north"]);
+    does("failover --to east --force --fence west --fence north");
+    demo.ctl(&["heal"]);
+    demo.ctl(&["restart", "west"]);
+    demo.status_says("`flotilla failback --to west`");
+    fail_back("west", "stale.jsonl");
+
+    demo.ctl(&["restart", "north"]);
+    demo.status_says("`flotilla link fence west --cluster east`");
+    does("link fence west --cluster east");
+    fail_back("east", "east.jsonl");
+    fail_back("west", "west.jsonl");
+    demo.wait_healthy();
+    does("switchover --to east");
+    let result = apply(&demo, &demo.file("stale.jsonl"), &[], 8);
+    assert_eq!(result["applied"], 0, "{result}");
+    ends_with(demo, "EXISTS session", "0");
+}
