@@ -145,6 +145,7 @@ impl Model {
         let history = &self.pairs[pair];
         let (state, number) = (history.state(progress), history.writes.len());
         let change = match self.mode {
+            Mode::NoHome if history.may_lack_hidden_write(region) => return None,
             _ if progress == number => self.chooser.change(state, number, now_ms),
             Mode::NoHome if history.writes[progress..].iter().all(|it| it.change.merges) => {
                 self.chooser.addition(state, number).filter(|it| it.merges)?

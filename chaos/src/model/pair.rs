@@ -84,6 +84,20 @@ impl Pair {
         (self.held_by(region)..=self.writes.len()).find(|writes| self.state(*writes) == seen)
     }
 
+    /// Whether a region may show all writes although it lacks one: a later write from another region
+    /// hides it, and links keep no order between origins.
+    pub fn may_lack_hidden_write(&self, region: Region) -> bool {
+        let all = || self.writes.iter().enumerate();
+        all().filter(|(_, it)| it.region != region && !it.is_secured).any(|(index, write)| {
+            let mut later = self.writes[index + 1..].iter();
+            let others = all().filter(|(other, _)| *other != index);
+            let without =
+                || others.fold(EMPTY.clone(), |state, (_, it)| after(&it.change.ops, &state));
+            later.any(|it| ![region, write.region].contains(&it.region))
+                && without() == *self.state(self.writes.len())
+        })
+    }
+
     /// The states that result if any of the `optional` writes are left out.
     fn outcomes(&self, optional: impl Fn(&Write) -> bool) -> BTreeSet<State> {
         self.writes.iter().fold(BTreeSet::from([EMPTY.clone()]), |before, write| {

@@ -256,6 +256,15 @@ fn a_key_that_reappears_lacks_the_unreplicated_writes_before_its_removal_but_not
 }
 
 #[test]
+fn a_third_region_does_not_write_after_a_write_that_another_one_hides() {
+    let mut run = Run::with(Mode::NoHome, &[add(1)]);
+    run.write(EAST, &[add(2)], ACKNOWLEDGED);
+    run.write(NORTH, &[Action::Delete], ACKNOWLEDGED);
+    let may_lack = [EAST, WEST, NORTH].map(|it| run.model.pairs[0].may_lack_hidden_write(it));
+    assert_eq!(may_lack, [false, true, false]);
+}
+
+#[test]
 fn a_region_that_lacks_a_write_gets_only_merging_writes_or_a_few_conflicts() {
     for (mode, port) in
         [(Mode::NoHome, Port::Plain), (Mode::Home, Port::Plain), (Mode::Home, Port::Forwarding)]

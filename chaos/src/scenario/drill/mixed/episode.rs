@@ -277,6 +277,10 @@ impl EpisodePlan {
             self.steps.extend([Kill(region), SetClock(region, -SLOW_CLOCK_MS), Start(region)]);
         }
         self.steps.extend([WaitMs(rng.random_range(1000..5000)), SetClock(region, 0)]);
+        // No peer may be there to confirm the correction, and status then advises a restart.
+        if !self.absent.is_empty() {
+            self.steps.extend([NOTICE, Kill(region), Start(region)]);
+        }
         Some(())
     }
 
