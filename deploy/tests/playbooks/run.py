@@ -190,6 +190,8 @@ class Scenario:
         outputs += [self.shell(command) for command in commands[2:]]
         assert len(re.findall(r"link to \w+: live", outputs[-1])) == 2, outputs[-1]
         assert len(self.processes()) == 10
+        # The hosts' directories are overlays, of which `flotilla host check` warns.
+        assert "host check on paris-1: " in outputs[-2], outputs[-2]
         for (name, _), pid in self.processes().items():
             status = self.hosts[name].path(f"/proc/{pid}/status").read_text()
             assert "Seccomp:\t2" in status and "NoNewPrivs:\t1" in status, status

@@ -106,8 +106,13 @@ pub async fn run(endpoint: Endpoint, host: Arc<dyn Host>) {
         };
         let (host, permits) = (Arc::clone(&host), Arc::clone(&permits));
         tokio::spawn(async move {
-            if let Err(error) = take(incoming, handshake, &host, &permits).await {
-                tracing::warn!(%from, reason = %error, "incoming link ended");
+            match take(incoming, handshake, &host, &permits).await {
+                // A fenced peer dials again every second, and its own status has the reason.
+                Err(LinkError::Identity(reason)) => {
+                    flotilla_base::log_repeated!(warn, %from, %reason, "incoming link ended");
+                }
+                Err(error) => tracing::warn!(%from, reason = %error, "incoming link ended"),
+                Ok(_) => {}
             }
         });
     }
