@@ -109,6 +109,7 @@ pub fn dialing_endpoint(from: SocketAddr) -> Result<Endpoint, LinkError> {
 
 /// The buffers that this machine gives a link's socket. They are displayed with any remedy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[doc(hidden)]
 pub struct UdpBuffers {
     receive_bytes: usize,
     send_bytes: usize,
