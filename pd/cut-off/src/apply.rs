@@ -246,7 +246,7 @@ impl Applier<'_> {
                 let log = written.zip(first.saved);
                 let logged = log.map_or(Logged::Unread, |(it, _)| it.get(task.slot, &first.key));
                 let later = logged.stamp().map(|it| it.hlc).filter(|it| Some(*it) > first.saved);
-                home.logged = later.max(written.and_then(|it| it.replaced())).unwrap_or_default();
+                home.logged = later.unwrap_or_default();
                 task.is_unchecked |=
                     (first.unchecked || logged == Logged::Unknown) && task.saved.creates(&home);
                 let home = &home;

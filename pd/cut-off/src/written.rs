@@ -56,9 +56,6 @@ pub(super) struct WrittenKeys {
     next: Option<Query>,
     keys: BTreeMap<(Slot, Bytes), Stamp>,
     bytes: usize,
-    /// The end of a rewind that has replaced the copy with which a save compared the keys. It
-    /// counts as a write of every key.
-    replaced: Option<Hlc>,
 }
 
 impl WrittenKeys {
@@ -115,10 +112,6 @@ impl WrittenKeys {
         }
     }
 
-    pub(super) fn replaced(&self) -> Option<Hlc> {
-        self.replaced
-    }
-
     /// The keys in the order of their rows.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&(Slot, Bytes), Stamp)> {
         self.keys.iter().map(|(key, stamp)| (key, *stamp))
@@ -147,11 +140,7 @@ impl SinceSave {
             let basis = snapshot.basis().await?;
             let mut keys = WrittenKeys::new(basis.as_ref().map(|it| it.since(saved)));
             keys.bytes = self.groups.values().map(|it| it.bytes).max().unwrap_or(0);
-            let undone = basis.as_ref().map_or(&[][..], |it| it.undone());
-            keys.catch_up(snapshot, undone, None).await?;
-            // This cluster was cut off itself at the time of the save. The one that it has followed
-            // since may have had the saved writes, and removed them.
-            keys.replaced = undone.iter().find(|gap| gap.contains(saved)).map(|gap| gap.before);
+            keys.catch_up(snapshot, basis.as_ref().map_or(&[], |it| it.undone()), None).await?;
             self.groups.insert(group, keys);
         }
         Ok(self.groups.get(&group))

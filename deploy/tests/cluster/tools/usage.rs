@@ -123,7 +123,7 @@ fn help_lists_each_subcommand_under_its_heading() {
         Inspect status lag operations verify census \
         Regions recover link switchover failover failback cut-off definitions \
         Data namespace backup restore export import clean \
-        Setup topology config cert member user completions man \
+        Setup topology config host cert member user completions man \
         Testing demo demo-ctl chaos simulate fuzz bench";
     assert_eq!(words.join(" "), expected);
     let unwrapped = Vec::from_iter(list.split_whitespace()).join(" ");
