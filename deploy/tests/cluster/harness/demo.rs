@@ -129,12 +129,14 @@ impl Demo {
         });
     }
 
-    /// Restarts a node with another round-trip time. The pause of a split may last 16 of them.
+    /// Restarts a node with another round-trip time, and waits for its elections, which begin
+    /// after 14 of them. The pause of a split may last 16.
     pub fn restart_with_rtt(&self, node: &str, ms: i64) {
         self.restart_with(node, |config| {
             let raft = config.entry("raft").or_insert(toml::Table::new().into());
             raft.as_table_mut().unwrap().insert("rtt_ms".into(), ms.into());
         });
+        self.wait_healthy();
     }
 
     /// A path for a file of the test, which is removed with the demo.
