@@ -239,12 +239,16 @@ impl Applier<'_> {
             let own: Vec<Task> = tasks.extract_if(.., |it| group.slots.contains(it.slot)).collect();
             let snapshot = nodes.current(group).await?;
             let mut reader = snapshot.keys(own.iter().map(|task| (task.slot, &task.saved.key)));
-            let written = self.since_save.of(&snapshot).await?;
+            let since_save = self.since_save.of(&snapshot).await?;
             for mut task in own {
                 let mut home = reader.next_key().await?;
                 let first = &task.saved.records[0];
-                let log = written.zip(first.saved);
-                let logged = log.map_or(Logged::Unread, |(it, _)| it.get(task.slot, &first.key));
+                let log = since_save.zip(first.saved);
+                let logged =
+                    log.map_or(Logged::Unread, |(it, _)| it.written.get(task.slot, &first.key));
+                let is_comparable = log
+                    .zip(first.survivor)
+                    .is_none_or(|((it, saved), survivor)| it.continues(task.slot, survivor, saved));
                 let later = logged.stamp().map(|it| it.hlc).filter(|it| Some(*it) > first.saved);
                 home.logged = later.unwrap_or_default();
                 task.is_unchecked |=
@@ -252,7 +256,13 @@ impl Applier<'_> {
                 let home = &home;
                 let (saved, journal, now_ms) = (&task.saved, &*self.journal, wall_ms());
                 let merge = Merge { saved, home, journal, is_allowed, retry_uncertain, now_ms };
-                let decision = merge.decide(task.last);
+                let has_begun = task.last.is_some_and(Entry::has_begun);
+                let decision = match merge.decide(task.last) {
+                    Decision::Write(_) if !is_comparable && !has_begun && saved.creates(home) => {
+                        Decision::Skip(Reason::OtherHistory)
+                    }
+                    decision => decision,
+                };
                 if pass == Pass::Link {
                     let slot = (!self.settings.colocated).then_some(task.slot);
                     self.links.add((task.number, slot), (saved, home), &decision, now_ms)?;

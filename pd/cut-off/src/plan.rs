@@ -24,6 +24,8 @@ pub(super) enum Reason {
     /// It is unknown whether a client removed a value or an expiry, or it expired or was lost.
     Ambiguous,
     Unverifiable,
+    /// It would get a value, and the home does not continue the copy that it was compared with.
+    OtherHistory,
     Uncertain,
     Partial,
     /// Only some of its transactions were applied, for this cause.

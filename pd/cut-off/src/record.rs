@@ -8,7 +8,7 @@ use flotilla_base::time::parse_time;
 use flotilla_eval::VALUE_BYTES_MAX;
 use flotilla_model::types::list::position::created_at;
 use flotilla_model::{Amount, Type};
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use serde_json::{Value, json};
 use std::fmt;
@@ -97,6 +97,8 @@ pub(super) struct Record {
     pub(super) unchecked: bool,
     /// The survivor's last timestamp at the save.
     pub(super) saved: Option<Hlc>,
+    /// The survivor and its incarnation at the save.
+    pub(super) survivor: Option<Origin>,
 }
 
 impl Record {
@@ -139,6 +141,7 @@ impl Record {
             ambiguous: fields.flag("ambiguous")?,
             unchecked: fields.flag("unchecked")?,
             saved: fields.optional("saved", "like 1772442907530.0", |it| hlc(it.as_str()?))?,
+            survivor: fields.optional("survivor", r#"a string like "2.1""#, origin)?,
             item: Item { value, expires_ms },
             amount: fields.optional("amount", "a number", amount)?,
             base: fields.optional("base", "as `flotilla failback` wrote it", base)?,
@@ -308,6 +311,12 @@ pub(super) fn stamp(value: &Value) -> Option<Stamp> {
     Some(Stamp { hlc: hlc(time)?, cluster: ClusterId(cluster.parse().ok()?) })
 }
 
+fn origin(value: &Value) -> Option<Origin> {
+    let (cluster, incarnation) = value.as_str()?.split_once('.')?;
+    let incarnation = Incarnation(incarnation.parse().ok()?);
+    Some(Origin { cluster: ClusterId(cluster.parse().ok()?), incarnation })
+}
+
 fn base(value: &Value) -> Option<Base> {
     match value.as_str()?.splitn(3, '/').collect::<Vec<_>>()[..] {
         ["changed"] => Some(Base::Changed),
@@ -324,7 +333,7 @@ fn base(value: &Value) -> Option<Base> {
 #[cfg(any(test, feature = "lab"))]
 pub(super) fn samples() -> Vec<Bytes> {
     let samples = [
-        r#""delete","base":"changed""#,
+        r#""delete","base":"changed","saved":"9.0","survivor":"2.1""#,
         r#""persist","obsolete":true,"acknowledged":false"#,
         r#""expire","expires":"+12026-03-01T14:05:00.000Z""#,
         r#""put","type":"string","value":{"base64":"gA=="},"key_expires":"9000000000000000""#,

@@ -45,6 +45,11 @@ fn describe(reason: &Reason) -> (&'static str, String) {
             ("ambiguous", "one region lacks a value, which was removed, has expired or was lost")
         }
         Reason::Unverifiable => ("unverifiable", "it exists, and its records have no `base`"),
+        Reason::OtherHistory => (
+            "unverifiable",
+            "it was saved against a region that was cut off itself, so this home may have had the \
+             write, and a client may have deleted it",
+        ),
         Reason::Uncertain => ("uncertain", "an interrupted run may have applied it"),
         Reason::Partial => {
             ("partial", "some writes were applied, and the key or its records differ now")

@@ -326,9 +326,8 @@ impl<'a> Source<'a> {
                     record["acknowledged"] = false.into();
                     file.unacknowledged += 1;
                 }
-                if record["base"] != "changed" {
-                    record["saved"] = arrived.holder.clock.to_string().into();
-                }
+                record["saved"] = arrived.holder.clock.to_string().into();
+                record["survivor"] = arrived.holder.meta.origin.to_string().into();
                 file.write(&record).with_context(|| cannot_write(&file.path))?;
             }
         }

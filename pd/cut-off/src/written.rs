@@ -4,8 +4,9 @@
 use super::nodes::GroupSnapshot;
 use bytes::Bytes;
 use flotilla_group::sync::full::changes::Query;
+use flotilla_group::sync::full::import_request::SourceWatermark;
 use flotilla_group::sync::rollback_detection::Gap;
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::{GroupId, Origin};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeMap;
@@ -122,7 +123,29 @@ impl WrittenKeys {
 pub(super) struct SinceSave {
     /// `None` for a file that does not say when it was saved.
     saved: Option<Hlc>,
-    groups: BTreeMap<GroupId, WrittenKeys>,
+    groups: BTreeMap<GroupId, HomeGroup>,
+}
+
+/// What one group of the home knows besides its rows.
+pub(super) struct HomeGroup {
+    pub(super) written: WrittenKeys,
+    origin: Origin,
+    heard: Vec<SourceWatermark>,
+    /// Its own writes that rewinds have undone; `None` if it cannot tell.
+    undone: Option<Vec<Gap>>,
+}
+
+impl HomeGroup {
+    /// Whether the group continues the copy with which a save compared a key. If that copy was cut
+    /// off itself, the saved writes may have reached this group, and clients may have deleted them.
+    pub(super) fn continues(&self, slot: Slot, survivor: Origin, saved: Hlc) -> bool {
+        if survivor.cluster != self.origin.cluster {
+            let mut heard = self.heard.iter().filter(|it| it.origin == survivor);
+            return heard.any(|it| it.slots.contains(slot) && it.closed.hlc >= saved);
+        }
+        let has_kept = |undone: &Vec<Gap>| !undone.iter().any(|gap| gap.contains(saved));
+        survivor == self.origin || self.undone.as_ref().is_some_and(has_kept)
+    }
 }
 
 impl SinceSave {
@@ -134,15 +157,55 @@ impl SinceSave {
     pub(super) async fn of(
         &mut self,
         snapshot: &GroupSnapshot<'_>,
-    ) -> anyhow::Result<Option<&WrittenKeys>> {
+    ) -> anyhow::Result<Option<&HomeGroup>> {
         let (Some(saved), group) = (self.saved, snapshot.meta.group) else { return Ok(None) };
         if !self.groups.contains_key(&group) {
             let basis = snapshot.basis().await?;
-            let mut keys = WrittenKeys::new(basis.as_ref().map(|it| it.since(saved)));
-            keys.bytes = self.groups.values().map(|it| it.bytes).max().unwrap_or(0);
-            keys.catch_up(snapshot, basis.as_ref().map_or(&[], |it| it.undone()), None).await?;
-            self.groups.insert(group, keys);
+            let mut written = WrittenKeys::new(basis.as_ref().map(|it| it.since(saved)));
+            written.bytes = self.groups.values().map(|it| it.written.bytes).max().unwrap_or(0);
+            let undone = basis.map(|it| it.undone().to_vec());
+            written.catch_up(snapshot, undone.as_deref().unwrap_or_default(), None).await?;
+            let (origin, heard) = (snapshot.meta.origin, snapshot.meta.heard.clone());
+            self.groups.insert(group, HomeGroup { written, origin, heard, undone });
         }
         Ok(self.groups.get(&group))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::ids::{ClusterId, Incarnation};
+    use flotilla_topology::slot::SlotRange;
+
+    fn origin(cluster: u8, incarnation: u32) -> Origin {
+        Origin { cluster: ClusterId(cluster), incarnation: Incarnation(incarnation) }
+    }
+
+    #[test]
+    fn a_home_continues_a_survivor_only_if_it_kept_the_time_of_the_save() {
+        let heard = [(origin(2, 1), 50), (origin(2, 2), 90)].map(|(origin, time)| {
+            let closed = Stamp { hlc: Hlc(time), cluster: origin.cluster };
+            SourceWatermark { origin, group: GroupId(1), slots: SlotRange::partition(0, 2), closed }
+        });
+        let mut home = HomeGroup {
+            written: WrittenKeys::default(),
+            origin: origin(1, 2),
+            heard: heard.into(),
+            undone: Some(vec![Gap { after: Hlc(30), before: Hlc(60) }]),
+        };
+        for (case, survivor, saved, expected) in [
+            ("followed beyond the save", origin(2, 1), 50, true),
+            ("only a later incarnation was followed", origin(2, 1), 51, false),
+            ("never heard", origin(3, 1), 10, false),
+            ("itself", origin(1, 2), 70, true),
+            ("itself, cut off after the save", origin(1, 1), 20, true),
+            ("itself, cut off before the save", origin(1, 1), 40, false),
+        ] {
+            assert_eq!(home.continues(Slot(0), survivor, Hlc(saved)), expected, "{case}");
+        }
+        assert!(!home.continues(Slot(9000), origin(2, 1), Hlc(50)), "another group's slot");
+        home.undone = None;
+        assert!(!home.continues(Slot(0), origin(1, 1), Hlc(20)), "it cannot tell");
     }
 }

@@ -151,3 +151,55 @@ fn collected_deletes_in_the_new_home_stand_and_a_passed_expiry_is_reported() {
     assert_eq!(skipped(&result), "lock changed, session changed");
     ends_with(demo, "EXISTS kept lock session; GET new", "0; v");
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_file_that_was_saved_against_a_region_that_was_cut_off_brings_back_no_deleted_key() {
+    let _machine = light();
+    let demo =
+        Demo::start(&["--datacenters", "east,west,north", "--nodes", "1", "--partitions", "1"]);
+    let does = |line: &str| demo.does_when_possible(&Vec::from_iter(line.split(' ')));
+    let fail_back = |region: &str, file: &str| {
+        does(&format!("failback --to {region} --keep-homes --out {}", demo.file(file).display()))
+    };
+    does("namespace home default west");
+    demo.wait_healthy();
+    demo.ctl(&["isolate", "east"]);
+    // East then never hears that north has become the home.
+    does("link fence east --cluster north");
+    let mut west = demo.redis("west", 0);
+    west.becomes(&["SET", "session", "s"], "OK");
+    assert_eq!(run(&mut west, "RPUSH jobs one"), "1");
+    demo.redis("north", 0).becomes(&["EXISTS", "session", "jobs"], "2");
+    demo.ctl(&["kill", "west"]);
+    does("failover --to north --force");
+    demo.redis("north", 0).becomes(&["DEL", "session", "jobs"], "2");
+    demo.has_collected("north");
+    demo.ctl(&["kill", "north"]);
+    does("failover --to east --force --fence west --fence north");
+    demo.ctl(&["heal"]);
+    demo.ctl(&["restart", "west"]);
+    demo.status_says("`flotilla failback --to west`");
+    fail_back("west", "stale.jsonl");
+
+    demo.ctl(&["restart", "north"]);
+    demo.status_says("`flotilla link fence west --cluster east`");
+    does("link fence west --cluster east");
+    fail_back("east", "east.jsonl");
+    fail_back("west", "west.jsonl");
+    demo.wait_healthy();
+    let stale = demo.file("stale.jsonl");
+    for home in ["north", "east"] {
+        does(&format!("switchover --to {home}"));
+        let result = apply(&demo, &stale, &["--merge"], 8);
+        assert_eq!(skipped(&result), "jobs unverifiable, session unverifiable", "{home}");
+    }
+    // The manual's way to apply one key anyway.
+    let text = std::fs::read_to_string(&stale).unwrap();
+    let line = text.lines().find(|line| line.contains("jobs")).unwrap();
+    let mut record: serde_json::Value = serde_json::from_str(line).unwrap();
+    record.as_object_mut().unwrap().remove("survivor").unwrap();
+    std::fs::write(&stale, record.to_string()).unwrap();
+    apply(&demo, &stale, &[], 0);
+    ends_with(demo, "EXISTS session; LRANGE jobs 0 -1", "0; one");
+}
