@@ -32,18 +32,9 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// Whether it may leave a tombstone: of a key, an element or an expiry.
+    /// Whether any of its commands may leave a tombstone.
     pub fn removes(&self) -> bool {
-        !self.ops.iter().all(|op| {
-            matches!(
-                op.action,
-                Action::Put(..)
-                    | Action::PushFront(_)
-                    | Action::Increment(..)
-                    | Action::Expire(Expiry::At(_))
-                    | Action::ExpireField(_, Expiry::At(_))
-            )
-        })
+        self.ops.iter().any(|op| op.action.removes())
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::choice::Change;
 use super::comparison::Exemption;
-use super::value::{State, after};
+use super::value::{Action, Op, State, Type, after};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A region's index in its namespace.
@@ -98,11 +98,22 @@ impl Pair {
         })
     }
 
-    /// The states that result if any of the `optional` writes are left out.
-    fn outcomes(&self, optional: impl Fn(&Write) -> bool) -> BTreeSet<State> {
-        self.writes.iter().fold(BTreeSet::from([EMPTY.clone()]), |before, write| {
-            let mut states =
-                BTreeSet::from_iter(before.iter().map(|it| after(&write.change.ops, it)));
+    /// The states that result if any of the `optional` writes are left out, or any tombstones of the
+    /// `collected` ones.
+    fn outcomes(
+        &self,
+        optional: impl Fn(&Write) -> bool,
+        collected: impl Fn(&Write) -> bool,
+    ) -> BTreeSet<State> {
+        let writes = self.writes.iter().enumerate();
+        writes.fold(BTreeSet::from([EMPTY.clone()]), |before, (index, write)| {
+            let mut states = write.change.ops.iter().fold(before.clone(), |states, op| {
+                let mut forms = vec![vec![op.clone()]];
+                if collected(write) {
+                    forms.extend(self.without_tombstone(index, op));
+                }
+                states.iter().flat_map(|it| forms.iter().map(|ops| after(ops, it))).collect()
+            });
             if !write.is_acknowledged || optional(write) {
                 states.extend(before);
             }
@@ -110,9 +121,23 @@ impl Pair {
         })
     }
 
+    /// What may be left of a command of the write `index` if its tombstone is lost. The increments
+    /// that a `SET` had replaced then add to its value.
+    fn without_tombstone(&self, index: usize, op: &Op) -> Vec<Vec<Op>> {
+        let Action::Set(..) = op.action else {
+            return Vec::from_iter(op.action.removes().then(Vec::new));
+        };
+        let counts =
+            |it: &&Op| it.key == op.key && matches!(it.action, Action::Increment(Type::String, ..));
+        let earlier = self.writes[..index].iter().flat_map(|it| &it.change.ops);
+        let earlier = Vec::from_iter(earlier.filter(counts).cloned());
+        let runs = (1..=earlier.len()).flat_map(|length| earlier.windows(length));
+        runs.map(|run| [std::slice::from_ref(op), run].concat()).collect()
+    }
+
     /// The exemption that each key needs, or `None` if no exemption explains `seen`.
     pub fn explain(&self, seen: &State, known: Circumstances) -> Option<[Option<Exemption>; 2]> {
-        let exact = self.outcomes(|_| false);
+        let exact = self.outcomes(|_| false, |_| false);
         if exact.contains(seen) {
             return Some([None, None]);
         }
@@ -121,7 +146,9 @@ impl Pair {
             let allows = |states: &BTreeSet<State>| states.iter().any(|it| it[key] == seen[key]);
             if !allows(&exact) {
                 let explains = |case: &Exemption| {
-                    allows(&self.outcomes(|write| write.is_optional(*case, key, known)))
+                    let collected =
+                        |it: &Write| *case == Exemption::CollectedDelete && it.is_suspect(known);
+                    allows(&self.outcomes(|it| it.is_optional(*case, key, known), collected))
                 };
                 needed[key] = Some(Exemption::ALL.into_iter().find(explains)?);
             }
@@ -142,7 +169,12 @@ impl Write {
             || match case {
                 Exemption::Destroyed => false,
                 Exemption::Skipped => known.skipped[key] && !is_everywhere,
-                Exemption::CollectedDelete => self.may_be_collected && !is_everywhere,
+                Exemption::CollectedDelete => self.is_suspect(known),
             }
+    }
+
+    /// Whether its tombstones may have been collected before every region had them.
+    fn is_suspect(&self, known: Circumstances) -> bool {
+        self.may_be_collected && self.copies.len() < known.regions
     }
 }

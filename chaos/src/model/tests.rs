@@ -256,6 +256,22 @@ fn a_key_that_reappears_lacks_the_unreplicated_writes_before_its_removal_but_not
 }
 
 #[test]
+fn data_that_reappears_may_stand_beside_what_the_same_write_has_added() {
+    let judge = |actions: &[Action], seen: u64, is_fenced| {
+        let mut run = Run::with(Mode::NoHome, &[add(1)]);
+        run.write(WEST, actions, ACKNOWLEDGED);
+        if is_fenced {
+            run.model.fence_each_other(WEST);
+        }
+        run.judge(&state_of(&[add(seen)]), &[])
+    };
+    for actions in [&[Action::Delete, add(20)][..], &[Action::Set("20".into(), None)]] {
+        assert_eq!(judge(actions, 21, true), Some(vec![Exemption::CollectedDelete]));
+        assert_eq!([judge(actions, 22, true), judge(actions, 21, false)], [None, None]);
+    }
+}
+
+#[test]
 fn a_third_region_does_not_write_after_a_write_that_another_one_hides() {
     let mut run = Run::with(Mode::NoHome, &[add(1)]);
     run.write(EAST, &[add(2)], ACKNOWLEDGED);

@@ -154,6 +154,18 @@ impl Op {
 }
 
 impl Action {
+    /// Whether it may leave a tombstone: of a key, an element or an expiry.
+    pub fn removes(&self) -> bool {
+        !matches!(
+            self,
+            Action::Put(..)
+                | Action::PushFront(_)
+                | Action::Increment(..)
+                | Action::Expire(Expiry::At(_))
+                | Action::ExpireField(_, Expiry::At(_))
+        )
+    }
+
     /// Returns `None` if it has no effect.
     fn apply(&self, key: &mut Option<Contents>, other: &mut Option<Contents>) -> Option<()> {
         match self {
