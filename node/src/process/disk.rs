@@ -124,7 +124,10 @@ impl Disk {
 
     /// The cause and the remedy for a disk below its reserve: a standalone node's only status.
     pub fn shortage(&self) -> String {
-        let space = self.ballast.space().unwrap_or_default();
+        self.shortage_with(self.ballast.space().unwrap_or_default())
+    }
+
+    fn shortage_with(&self, space: Space) -> String {
         let free = space.free_bytes();
         let (limit, remedy) = match (space.is_at_quota, free < NodeDisk::RESTART_BELOW_BYTES) {
             (true, true) => (" within its quota", "raise the quota"),
@@ -395,6 +398,17 @@ mod tests {
         };
         assert_eq!([wanted(900, 0), wanted(32, 72), wanted(50, 40)], [72, 72, 58]);
         assert_eq!([wanted(0, 72), wanted(0, 8)], [40, 0]);
+    }
+
+    #[test]
+    fn a_restart_is_advised_only_where_it_releases_the_rest_of_the_ballast() {
+        let advice = |is_at_quota, unallocated_bytes| {
+            let space = Space { is_at_quota, unallocated_bytes, ..Space::default() };
+            root_disk(0).shortage_with(space).split_once("; ").unwrap().1.to_owned()
+        };
+        assert_eq!(advice(true, 0), "raise the quota");
+        assert_eq!(advice(true, 1 << 30), "delete keys, or raise the quota");
+        assert!(advice(false, 0).contains("restart this node"));
     }
 
     #[test]

@@ -57,6 +57,17 @@ fn assign(at: &mut Status, cluster: ClusterId, state: HomeState) {
     health(at).homes = vec![from_value::<HomeStatus>(status).unwrap()];
 }
 
+/// Adds a second namespace, with this home.
+fn add_carts(at: &mut Status, home: Home) {
+    let mut info = at.map.namespaces[0].clone();
+    (info.id, info.spec.name) = (NamespaceId(2), "carts".into());
+    let known = NamespaceHome { namespace: info.id, home, ..at.map.homes[0].clone() };
+    at.map.homes.push(known);
+    at.map.namespaces.push(info);
+    let status = json!({ "namespace": "carts", "home": home, "name": "", "state": "open" });
+    health(at).homes.push(from_value(status).unwrap());
+}
+
 fn stop_link(at: &mut Status, state: LinkState, reason: LinkReason) {
     (at.links[0].state, at.links[0].reason) = (state, Some(reason));
 }
@@ -355,15 +366,8 @@ fn two_clusters_that_have_each_taken_a_home_are_rivals() {
     take_over(&mut west);
     assign(&mut east, EAST, HomeState::Open);
     east.map.peers[0].standing = Standing::Fenced;
-    for (at, epoch, cluster) in [(&mut east, 3, EAST), (&mut west, 2, WEST)] {
-        let (home, mut info) = (Home { epoch, cluster }, at.map.namespaces[0].clone());
-        (info.id, info.spec.name) = (NamespaceId(2), "carts".into());
-        let known = NamespaceHome { namespace: info.id, home, ..at.map.homes[0].clone() };
-        at.map.homes.push(known);
-        at.map.namespaces.push(info);
-        let status = json!({ "namespace": "carts", "home": home, "name": "", "state": "open" });
-        health(at).homes.push(from_value(status).unwrap());
-    }
+    add_carts(&mut east, Home { epoch: 3, cluster: EAST });
+    add_carts(&mut west, Home { epoch: 2, cluster: WEST });
     health(&mut east).homes[1].cut_off.push(CutOff { cluster: WEST, at_ms: NOW_MS });
     let regions = Regions::of([&east, &west]);
     assert_eq!([EAST, WEST].map(|id| regions.rival(id)), [Some(WEST), Some(EAST)]);

@@ -1,7 +1,10 @@
 //! Failovers, failbacks and rejoins during which a second thing goes wrong.
 
-use crate::harness::{Demo, Process, Redis, alone, eventually, fill, light, metric, output_text};
+use crate::harness::{
+    Demo, Process, Redis, alone, ensure, eventually, fill, light, metric, output_text, refused,
+};
 use serde_json::json;
+use std::time::Instant;
 
 /// One node in each of these regions. East is the home of `default`, which has two groups.
 fn regions(names: &str) -> Demo {
@@ -64,6 +67,34 @@ fn a_wiped_standby_closes_and_its_writes_never_reach_the_home() {
         assert_eq!([redis.call(&["GET", "balance"]), redis.call(&["DBSIZE"])], ["500", "1"]);
     }
     demo.ends_healthy();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
+    let _machine = light();
+    let demo = regions("east,west,north");
+    demo.wait_healthy();
+    demo.ctl(&["kill", "east"]);
+    demo.moves_home(&["failover", "--to", "north"]);
+    demo.redis("north", 0).becomes(&["SET", "k", "v"], "OK");
+    demo.redis("west", 0).becomes(&["GET", "k"], "v");
+    let fenced = Instant::now();
+    demo.does(&["link", "fence", "north", "--cluster", "west"]);
+    demo.ctl(&["restart", "east"]);
+    demo.status_says("`flotilla link rejoin north`");
+    let file = demo.file("east.jsonl");
+    let failback = ["failback", "--to", "east", "--out", file.to_str().unwrap()];
+    refused(demo.tool(&failback), "`north`, the home of `default`, is fenced");
+
+    let refusals = || demo.log("west-syncer").matches("incoming link ended times=").count() as u64;
+    eventually("west logs a fenced peer", || ensure(refusals() > 0, demo.log("west-syncer")));
+    demo.does(&["link", "rejoin", "north"]);
+    demo.does(&failback);
+    assert!(refusals() <= 1 + fenced.elapsed().as_secs() / 60, "{}", demo.log("west-syncer"));
+    demo.redis("east", 0).becomes(&["GET", "k"], "v");
+    demo.verify_equal();
+    demo.stop();
 }
 
 #[test]

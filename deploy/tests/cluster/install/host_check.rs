@@ -84,3 +84,23 @@ fn what_cannot_be_checked_is_listed_and_other_files_are_refused() {
         assert!(output_text(&output).contains(words), "{}", output_text(&output));
     }
 }
+
+#[test]
+#[ignore = "mounts a file system, which needs root"]
+fn a_read_only_file_system_and_a_directory_of_another_user_are_warnings() {
+    let _machine = light();
+    let dir = tempfile::tempdir().unwrap();
+    let check = |prefix: &str| {
+        let script = format!(r#"{prefix} "$0" host check --json --dir "$1""#);
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "sh", "-c", &script, binary()]).arg(dir.path());
+        findings(&command.output().unwrap(), "file-system")
+    };
+    let read_only = check(r#"mount -t tmpfs -o ro none "$1" &&"#);
+    assert!(read_only.contains("is on a read-only file system"), "{read_only}");
+    // Without this capability, root has the rights of any other user.
+    let foreign =
+        check(r#"chown 1:1 "$1" && chmod 755 "$1" && setpriv --bounding-set -dac_override"#);
+    assert!(foreign.contains("is not writable for this user"), "{foreign}");
+    assert!(!check("").contains("writable"));
+}

@@ -106,3 +106,20 @@ fn two_clusters_that_have_fenced_the_later_home_rejoin_it_one_at_a_time() {
     set_standing(&mut all[0], WEST, Standing::Fenced);
     assert_eq!(command(&all), "failback --to east");
 }
+
+#[test]
+fn a_standby_is_no_rival_of_the_home_that_it_has_fenced() {
+    let [_, mut west, mut north] = mesh();
+    set_standing(&mut west, NORTH, Standing::Fenced);
+    set_standing(&mut north, WEST, Standing::Fenced);
+    assign(&mut west, EAST, HomeState::ReadOnly);
+    assign(&mut north, NORTH, HomeState::Open);
+    health(&mut north).homes[0].cut_off.push(CutOff { cluster: WEST, at_ms: NOW_MS });
+    // East has taken another namespace from north, and west follows it there too.
+    add_carts(&mut west, Home { epoch: 4, cluster: EAST });
+    add_carts(&mut north, Home { epoch: 3, cluster: NORTH });
+    health(&mut west).homes[1].cut_off.push(CutOff { cluster: NORTH, at_ms: NOW_MS });
+    let regions = Regions::of([&west, &north]);
+    assert!(regions.cut_off_ms(WEST, "jobs").and(regions.cut_off_ms(NORTH, "carts")).is_some());
+    assert_eq!(regions.rival(WEST), None);
+}

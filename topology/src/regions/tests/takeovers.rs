@@ -122,6 +122,24 @@ fn a_lossless_takeover_leads_the_summary_and_explains_only_its_own_problems() {
 }
 
 #[test]
+fn a_clock_jump_comes_before_every_step_that_is_not_urgent() {
+    let with_jump = |mut at: Status| {
+        let jump = Problem { topic: Topic::Clock, text: "a jump".into(), ..Problem::default() };
+        at.problems = at.facts.set_problems(vec![jump]);
+        at
+    };
+    let [_, west] = replaced();
+    assert_eq!(advice(&[&west]), "Bring `east` back.");
+    assert_eq!(advice(&[&with_jump(west)]), "Fix this in `west`: a jump.");
+
+    let [_, mut standby] = healthy();
+    assign(&mut standby, EAST, HomeState::ReadOnly);
+    standby.links[0].state = LinkState::Disconnected;
+    let urgent = advice(&[&with_jump(standby)]);
+    assert!(urgent.contains("`flotilla failover --to west`"), "{urgent}");
+}
+
+#[test]
 fn no_takeover_is_called_lossless_without_proof() {
     let claims = |change: fn(&mut Status, &mut Status)| {
         let [mut east, mut west] = replaced();

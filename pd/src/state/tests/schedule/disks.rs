@@ -269,6 +269,17 @@ fn a_node_whose_ballast_is_gone_is_to_be_restarted_first() {
 }
 
 #[test]
+fn a_node_at_an_exhausted_quota_is_not_to_be_restarted() {
+    let mut cluster = Cluster::with_disks("a1 a2 a3", 14);
+    cluster.has_quotas = true;
+    cluster.leave_free("a2", 0);
+    cluster.run(1_000);
+    let problem = cluster.only_problem();
+    assert_says(&problem, &["free within its quota", "first raise the quota"]);
+    assert!(!problem.contains("restart"), "{problem}");
+}
+
+#[test]
 fn a_stopped_replica_is_not_given_up_just_after_another_voter_has_died() {
     let mut cluster = Cluster::with_disks("a1 a2 a3", 8);
     cluster.stop_replicas("a3");

@@ -43,6 +43,8 @@ pub struct Cluster {
     /// The nodes that report three times the true sizes, as with much garbage.
     pub bloated: Vec<&'static str>,
     pub disks: BTreeMap<String, Disk>,
+    /// While set, the size of each disk is a quota.
+    pub has_quotas: bool,
     /// The replicas that have stopped at index 1 for lack of space, with their sizes.
     pub stale: BTreeMap<ReplicaId, u64>,
     /// While set, they are not reported as stopped.
@@ -84,6 +86,7 @@ impl Cluster {
             capacities: BTreeMap::new(),
             bloated: Vec::new(),
             disks: BTreeMap::new(),
+            has_quotas: false,
             stale: BTreeMap::new(),
             receives_snapshots: false,
             index: 1,
@@ -315,6 +318,7 @@ impl Cluster {
         }
         disk.dir = format!("/data/{node}\n`x` <b>");
         (disk.total_bytes, disk.reserve_bytes) = (total, reserve);
+        disk.is_at_quota = self.has_quotas;
         disk.free_bytes = total.checked_sub(other + shown.0).expect("no disk overflows");
         Some(disk)
     }
