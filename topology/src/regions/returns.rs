@@ -106,7 +106,8 @@ impl Regions<'_> {
         let is_isolated = self
             .others(id)
             .any(|at| at.awaits(id) && facts.unheard_voters.contains(&at.map.cluster));
-        self.to_start(is_needed).or_else(|| is_isolated.then(|| self.name(id)))
+        let is_stuck = is_isolated || !facts.stalled.is_empty();
+        self.to_start(is_needed).or_else(|| is_stuck.then(|| self.name(id)))
     }
 
     /// The command that resumes a paused link between two clusters that are needed.

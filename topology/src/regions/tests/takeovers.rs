@@ -195,6 +195,9 @@ fn an_automatic_return_needs_an_operator_only_if_it_is_stuck() {
     east.facts.unheard_voters.insert(WEST);
     assert_eq!(advice(&[&east, &west]), "Bring `east` back.");
     east.facts.unheard_voters.clear();
+    east.facts.stalled.push(GROUP);
+    assert_eq!(advice(&[&east, &west]), "Bring `east` back.", "its disk hangs");
+    east.facts.stalled.clear();
     east.facts.may_rejoin = false;
     assert_eq!(advice(&[&east, &west]), RECOVER);
 
