@@ -95,6 +95,11 @@ impl Model {
         self.wakes[pair] <= self.phase && !history.is_open() && history.writes.len() < WRITES_MAX
     }
 
+    /// Whether every region has shown every write of a pair.
+    pub fn is_everywhere(&self, pair: usize) -> bool {
+        self.pairs[pair].writes.iter().all(|it| it.copies.len() == self.regions.len())
+    }
+
     /// The pair to write next: a busy one, one that has rested, or a new one.
     pub fn pick(&mut self) -> Option<usize> {
         let mut pool = match self.chooser.rng.random_range(0..10) {

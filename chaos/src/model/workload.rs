@@ -82,7 +82,7 @@ impl Workload {
         let (region, mut client) = (self.region(region), self.connect(address).await?);
         for _ in 0..count {
             let pair = self.model.lock().add_pair();
-            self.write(&mut client, (pair, region), (0, Port::Plain)).await?;
+            self.write(&mut client, (pair, region), (0, Port::Plain), false).await?;
         }
         Ok(())
     }
@@ -127,10 +127,23 @@ impl Workload {
     /// Picks a pair, and returns whether the region's state allowed a write to it.
     async fn change(&self, client: &mut Client, region: Region, port: Port) -> Result<bool> {
         let pair = self.model.lock().pick().context("all keys are retired")?;
-        match self.observe(client, region, &[pair]).await?[0] {
-            Some(progress) => self.write(client, (pair, region), (progress, port)).await,
-            None => Ok(false),
+        // A forwarded write may otherwise reach a home that lacks what this region has shown.
+        let must_watch = port == Port::Forwarding && !self.model.lock().is_everywhere(pair);
+        if must_watch {
+            let [first, second] = self.model.lock().keys(pair);
+            let reply = client.call(&["WATCH", &first, &second]).await?;
+            ensure!(matches!(reply, Value::Simple(_)), "WATCH: {reply:?}");
         }
+        let is_written = match self.observe(client, region, &[pair]).await?[0] {
+            Some(progress) => {
+                self.write(client, (pair, region), (progress, port), must_watch).await?
+            }
+            None => false,
+        };
+        if must_watch && !is_written {
+            client.call(&["UNWATCH"]).await?;
+        }
+        Ok(is_written)
     }
 
     async fn write(
@@ -138,10 +151,11 @@ impl Workload {
         client: &mut Client,
         (pair, region): (usize, Region),
         basis: (usize, Port),
+        is_watched: bool,
     ) -> Result<bool> {
         let begun = self.model.lock().begin((pair, region), basis, self.now_ms());
         let Some(commands) = begun else { return Ok(false) };
-        let result = send(client, &commands).await;
+        let result = send(client, &commands, is_watched).await;
         let outcome = match &result {
             Ok(true) => Outcome::Acknowledged(basis.0),
             Ok(false) => Outcome::Refused,
@@ -257,9 +271,13 @@ pub(super) fn found_nothing(command: &[String], reply: &Value) -> bool {
 
 /// Sends one command, or several as a transaction, and returns whether that may have changed a key.
 /// A failure comes with its outcome.
-async fn send(client: &mut Client, commands: &[Vec<String>]) -> Result<bool, (Outcome, String)> {
+async fn send(
+    client: &mut Client,
+    commands: &[Vec<String>],
+    is_watched: bool,
+) -> Result<bool, (Outcome, String)> {
     let mut commands = commands.to_vec();
-    if commands.len() > 1 {
+    if commands.len() > 1 || is_watched {
         // After a refused `MULTI`, the commands would run one by one.
         match client.call(&["MULTI"]).await {
             Ok(Value::Simple(_)) => commands.push(vec!["EXEC".to_owned()]),

@@ -36,11 +36,14 @@ struct Session {
     plain: Client,
     /// The plain port named another home when it was last asked.
     is_standby: bool,
+    /// Its reply then, which changes when the home moves.
+    role: Option<String>,
 }
 
 impl Session {
     async fn refresh_role(&mut self) -> Result<()> {
         let reply = self.plain.call(&["DEL", "never-written"]).await?;
+        self.role = reply.text();
         self.is_standby = Outcome::of(&[reply]) == Outcome::ReadOnly;
         Ok(())
     }
@@ -80,7 +83,8 @@ impl Drill<'_> {
         let mut forwarding = Client::connect(&address, REPLY_TIMEOUT).await?;
         let reply = forwarding.call(&["SELECT", namespace]).await?;
         ensure!(matches!(reply, Value::Simple(_)), "SELECT {namespace} in {region}: {reply:?}");
-        let mut session = Session { region, namespace, forwarding, plain, is_standby: false };
+        let mut session =
+            Session { region, namespace, forwarding, plain, is_standby: false, role: None };
         session.refresh_role().await?;
         Ok(session)
     }
@@ -121,14 +125,17 @@ impl Drill<'_> {
 
         let replies = session.forwarding.pipeline(&increment(&key, number)).await?;
         (attempt.outcome, attempt.write.at) = (Outcome::of(&replies), self.now());
+        attempt.outlived_home = was_standby && self.plan.automatic == Some(true);
         record(&attempt);
         let read = session.plain.call(&["GET", key.as_str()]).await?;
         if self.now() - attempt.write.at <= READ_TIME_MAX {
             attempt.read_back = times_applied(&read);
             record(&attempt);
         }
+        let role = session.role.clone();
         session.refresh_role().await?;
         attempt.from_standby = was_standby && session.is_standby;
+        attempt.outlived_home &= role != session.role;
         record(&attempt);
         match attempt.outcome {
             Outcome::Acknowledged(_) => Ok(None),

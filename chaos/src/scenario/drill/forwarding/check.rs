@@ -1,8 +1,9 @@
 //! Checks the writes on the forwarding ports. No I/O.
 //!
 //! * `forwarding_is_exact`: no write gets `-READONLY` or is applied twice. One that was refused, as
-//!   with `-TRYAGAIN`, is in no region, and in a cut-off file only as unacknowledged. One that was
-//!   acknowledged is visible in the client's region at once. No accident excuses any of this.
+//!   with `-TRYAGAIN`, is in no region, and in a cut-off file only as unacknowledged, or if a
+//!   takeover has cut it off first. One that was acknowledged is visible in the client's region at
+//!   once. No accident excuses any of this.
 //! * `last_copy_survives` and `acked_survives`: as for writes on the plain port. A write from a
 //!   standby is in two regions, so no wipe excuses its loss. If there are only two, it counts as
 //!   confirmed by `WAITDC`.
@@ -68,6 +69,8 @@ pub(crate) struct Attempt {
     pub finals: Vec<i64>,
     /// It is in a cut-off file, and not marked as unacknowledged there.
     pub is_saved: bool,
+    /// Under `--wait-regions`, the home moved while it waited. Its first attempt may be cut off.
+    pub outlived_home: bool,
 }
 
 impl Attempt {
@@ -80,6 +83,7 @@ impl Attempt {
             read_back: None,
             finals: Vec::new(),
             is_saved: false,
+            outlived_home: false,
         }
     }
 
@@ -91,7 +95,9 @@ impl Attempt {
         let times = self.finals.iter().copied().chain(self.read_back).max().unwrap_or(0);
         Some(match self.outcome {
             Outcome::ReadOnly => "answered with -READONLY",
-            Outcome::NotApplied if times > 0 || self.is_saved => "refused, but applied",
+            Outcome::NotApplied if times > 0 || (self.is_saved && !self.outlived_home) => {
+                "refused, but applied"
+            }
             _ if times > 1 => "applied more than once",
             Outcome::Acknowledged(value) if value != 1 => "answered with a wrong value",
             Outcome::Acknowledged(_) if self.read_back == Some(0) => "not visible in its region",
@@ -215,6 +221,12 @@ mod tests {
             let all = Attempts(vec![Attempt { read_back, is_saved, ..attempt(outcome, finals) }]);
             assert_eq!(all.inexact().len(), violations, "{all:?}");
         }
+        let cut_off = |finals| {
+            let one =
+                Attempt { is_saved: true, outlived_home: true, ..attempt(NotApplied, finals) };
+            Attempts(vec![one]).inexact().len()
+        };
+        assert_eq!([cut_off([0, 0]), cut_off([0, 1])], [0, 1]);
     }
 
     #[test]
