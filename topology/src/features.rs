@@ -106,6 +106,7 @@ features! {
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";
+    ForwardFrames:      SIX,   Linked,  "shared frames and reads at the home on the forwarding port";
 }
 
 /// A feature is refused until some members have been upgraded. It is displayed as what the feature

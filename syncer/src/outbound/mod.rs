@@ -3,6 +3,7 @@
 
 mod diverged;
 mod merging;
+mod queue;
 pub(crate) mod shipper;
 mod slow_peer;
 mod status;
@@ -13,6 +14,7 @@ mod unsent;
 mod upgrade;
 
 pub use merging::{FullSyncRunner, GroupFullSyncs};
+pub use queue::Queue;
 pub use slow_peer::DETACH_AFTER;
 
 use crate::audit::results::AuditResults;
@@ -95,6 +97,8 @@ pub struct LinkView {
     pub peer: ClusterId,
     /// The timestamp up to which the peer has acknowledged the group's writes in this assignment.
     pub delivered: watch::Receiver<Option<Hlc>>,
+    /// What it has not acknowledged. Unlike `status`, this is always current.
+    pub queue: Arc<Mutex<Queue>>,
     /// Audit results.
     pub audit: AuditResults,
     /// Whether the group's learner keeps up.
@@ -152,6 +156,7 @@ pub struct Outbound {
     gauges: Option<Gauges>,
     acked: watch::Sender<Option<Position>>,
     delivered: watch::Sender<Option<Hlc>>,
+    queue: Arc<Mutex<Queue>>,
 }
 
 impl Outbound {
@@ -187,6 +192,7 @@ impl Outbound {
             acked: acked_watch,
             peer: route.peer,
             delivered: delivered.subscribe(),
+            queue: Arc::default(),
             audit: audit.clone(),
             following,
         };
@@ -241,6 +247,7 @@ impl Outbound {
             gauges,
             acked,
             delivered,
+            queue: Arc::clone(&view.queue),
         };
         (outbound, view)
     }
@@ -261,7 +268,9 @@ impl Outbound {
             if self.must_rewind() {
                 return;
             }
-            if Instant::now() >= publish_at {
+            let now = Instant::now();
+            self.queue.lock().set(self.shipper.backlog().bytes, self.unsent.lag(now).0, now);
+            if now >= publish_at {
                 self.check_progress();
                 self.detach_if_due();
                 self.publish();
@@ -576,7 +585,11 @@ impl Outbound {
         if let Some(hlc) = self.shipper.delivered() {
             self.delivered.send_if_modified(|known| known.replace(hlc) != Some(hlc));
         }
-        self.counter.sub((before + fresh).saturating_sub(self.shipper.backlog().bytes));
+        let drained = (before + fresh).saturating_sub(self.shipper.backlog().bytes);
+        self.counter.sub(drained);
+        if drained > 0 {
+            self.queue.lock().drain(drained, now);
+        }
         for action in actions {
             match action {
                 Action::Send(outgoing) => self.send(outgoing),

@@ -9,10 +9,12 @@ use crate::link::accept::AskedMarks;
 use crate::link::dial::{Link, LinkStatus as Connection};
 use crate::link::stream::Wire;
 use crate::local::leaders::{Leaders, MapWatch};
+use crate::outbound::Queue;
 use crate::wire::{MARKS_VERSION, Message};
 use bytes::Bytes;
 use flotilla_group::messages::marks::{
-    DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe, ProbeRequest,
+    BacklogDelay, BacklogRequest, DeliveryRequest, MarkRequest, POLL_MAX, Peers, Probe,
+    ProbeRequest,
 };
 use flotilla_group::messages::relay::RelayRequest;
 use flotilla_group::messages::sync::{Answer, LeaderIs};
@@ -54,6 +56,7 @@ impl Service for RpcService {
                 | kinds::PEER_NODES
                 | kinds::HOME_STREAMS
                 | kinds::RELAY
+                | kinds::BACKLOG
         ) {
             return self.raft.call(peer, kind, payload, reply);
         }
@@ -72,6 +75,9 @@ impl Service for RpcService {
                     }
                     kinds::RELAY => {
                         shared.relay.send(RelayRequest::decode(&payload)?).await.encode()
+                    }
+                    kinds::BACKLOG => {
+                        Answer::Done(shared.backlog(BacklogRequest::decode(&payload)?)).encode()
                     }
                     kinds::PEER_NODES => Answer::Done(shared.peer_reports.recent()).encode(),
                     kinds::HOME_STREAMS => {
@@ -113,6 +119,18 @@ impl Shared {
             Some(_) => Answer::Done(links.iter().filter_map(|(_, link)| *link.borrow()).max()),
             None => Answer::NotLeader(LeaderIs::default()),
         }
+    }
+
+    fn backlog(&self, request: BacklogRequest) -> BacklogDelay {
+        let (map, mut queues) = (self.map.borrow().clone(), Vec::new());
+        for group in map.iter().flat_map(|map| map.groups_of(request.namespace)) {
+            let views = self.assignments.lock().get(&group.id).map(|it| Arc::clone(&it.link_views));
+            for views in views.iter().map(|it| it.lock()) {
+                let to_peer = views.iter().filter(|it| it.peer == request.peer);
+                queues.extend(to_peer.map(|it| *it.queue.lock()));
+            }
+        }
+        BacklogDelay { ms: Queue::delay(&queues, std::time::Instant::now()).as_millis() as u64 }
     }
 
     async fn probe(&self, request: ProbeRequest) -> Probe {

@@ -2,8 +2,11 @@
 
 use crate::fuzz::sample::{GROUP, ORIGIN, statement};
 use crate::fuzz::{sample_commands, sample_mark};
+use crate::messages::forward_frame::{Frame, FrameAnswer, Marks, MarksVersion};
 use crate::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
-use crate::messages::marks::EarlierWritesRequest;
+use crate::messages::marks::{
+    BacklogDelay, BacklogRequest, EarlierWritesRequest, LedMarks, MarksRequest,
+};
 use crate::messages::recorded::{RecordedAsk, Recording, ReplyAddress, ReplyLookup, ReplyQuery};
 use crate::messages::relay::{RelayRequest, Relayed};
 use crate::messages::sync::Answer;
@@ -11,6 +14,7 @@ use crate::messages::token::Token;
 use crate::messages::transaction::{Ask, AskRequest, Transaction, Watch, WatchStart};
 use flotilla_base::fuzz::Target;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::Slot;
 
 pub(super) fn targets() -> Vec<Target> {
@@ -34,7 +38,46 @@ pub(super) fn targets() -> Vec<Target> {
         ),
     ];
     all.extend(recorded_replies());
+    all.extend(frames());
     all
+}
+
+fn frames() -> [Target; 6] {
+    let version = MarksVersion { series: 7, number: 300 };
+    let frame = Frame { requests: requests(), hold_ms: Some(4000), arrived: vec![version] };
+    let token = Token { origin: ORIGIN, namespaces: vec![("jobs".into(), vec![sample_mark()])] };
+    let outcomes = vec![StepOutcome::Final(Reply::Ok)];
+    let answer = FrameAnswer {
+        answers: vec![
+            ForwardAnswer::Executed { outcomes, token: None },
+            ForwardAnswer::NeedsBodies,
+        ],
+        marks: Some(Marks { version: Some(version), changed: Some(token) }),
+    };
+    let backlog = BacklogRequest { peer: ORIGIN.cluster, namespace: NamespaceId(300) };
+    let delay = Answer::Done(BacklogDelay { ms: 300 });
+    let groups = MarksRequest { groups: vec![GROUP] };
+    let marks = Answer::Done(LedMarks { marks: vec![sample_mark()] });
+    [
+        Target::new("forward frame", vec![frame], Frame::decode, Frame::encode),
+        Target::of_bytes("frame answer", vec![answer.encode()], |bytes| {
+            FrameAnswer::decode(bytes).map(|answer| answer.encode())
+        }),
+        Target::new(
+            "backlog request",
+            vec![backlog],
+            |b| BacklogRequest::decode(b),
+            BacklogRequest::encode,
+        ),
+        Target::new("backlog delay", vec![delay], |b| Answer::decode(b), Answer::encode),
+        Target::new(
+            "marks request",
+            vec![groups],
+            |b| MarksRequest::decode(b),
+            MarksRequest::encode,
+        ),
+        Target::new("led marks", vec![marks], |b| Answer::decode(b), Answer::encode),
+    ]
 }
 
 fn recorded_replies() -> [Target; 4] {

@@ -156,10 +156,10 @@ wire! { enum ForwardAnswer, "outcomes (0), a request for bodies (1) or unrecorda
 }}
 wire! { payload ForwardAnswer, VERSION, shared }
 
-fn put_token(out: &mut Encoder, token: &Token) {
+pub(super) fn put_token(out: &mut Encoder, token: &Token) {
     out.put_bytes(&token.encode());
 }
 
-fn take_token(input: &mut Decoder<'_>) -> Result<Token, DecodeError> {
+pub(super) fn take_token(input: &mut Decoder<'_>) -> Result<Token, DecodeError> {
     Token::decode(&input.bytes(usize::MAX)?)
 }

@@ -1,4 +1,4 @@
-//! Requests about marks (RPC kinds 135 to 139, and 162). Each is answered with an `Answer`.
+//! Requests about marks (RPC kinds 135 to 139, 162, and 166 to 168). Each is answered with an `Answer`.
 //!
 //! | request | sent to | answer |
 //! |---|---|---|
@@ -8,12 +8,15 @@
 //! | the same, as kind 139 | a group's syncer | the greatest timestamp that a peer has committed |
 //! | [`ProbeRequest`] | any syncer | the present marks of a peer: [`Probe`] |
 //! | [`EarlierWritesRequest`] | a group's leader | whether it has the writes of earlier homes |
+//! | [`BacklogRequest`] | each syncer | how long new writes need to a peer: [`BacklogDelay`] |
+//! | [`MarksRequest`] | the leader of several groups | their marks: [`LedMarks`] |
+//! | [`MarkRequest`], as kind 168 | a group's leader | whether it has received a peer's copy |
 
 use crate::messages::sync::TEXT_BYTES_MAX;
-use crate::messages::token::{NAME_BYTES_MAX, WriteMark};
+use crate::messages::token::{NAME_BYTES_MAX, TOKEN_MARKS_MAX, WriteMark};
 use flotilla_base::codec::wire;
 use flotilla_topology::api::Home;
-use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Origin};
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -129,6 +132,46 @@ wire! { enum Probe, "marks (0), unreachable (1) or fenced (2)" {
     1 => Unreachable(reason: clipped(TEXT_BYTES_MAX)),
     2 => Fenced,
 }}
+
+/// Asks a node for the marks of groups that it leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MarksRequest {
+    /// The groups.
+    pub groups: Vec<GroupId>,
+}
+
+wire! { struct MarksRequest { groups: list(TOKEN_MARKS_MAX, 1) } }
+wire! { payload MarksRequest, REQUEST_VERSION, copied }
+
+/// The answer to a [`MarksRequest`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LedMarks {
+    /// Those of the groups that the node does lead.
+    pub marks: Vec<WriteMark>,
+}
+
+wire! { struct LedMarks { marks } }
+
+/// Asks a syncer how long the writes that a namespace has committed still need to reach a peer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BacklogRequest {
+    /// The peer.
+    pub peer: ClusterId,
+    /// The namespace.
+    pub namespace: NamespaceId,
+}
+
+wire! { struct BacklogRequest { peer, namespace } }
+wire! { payload BacklogRequest, REQUEST_VERSION, copied }
+
+/// The answer to a [`BacklogRequest`], for the groups of that syncer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BacklogDelay {
+    /// An estimate.
+    pub ms: u64,
+}
+
+wire! { struct BacklogDelay { ms: varint } }
 
 #[cfg(test)]
 mod tests {

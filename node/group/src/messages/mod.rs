@@ -5,6 +5,7 @@ pub mod claim;
 mod events;
 pub mod exec;
 pub mod feed;
+pub mod forward_frame;
 pub mod forwarding;
 pub mod lock_poll;
 pub mod marks;

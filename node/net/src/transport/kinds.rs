@@ -157,3 +157,9 @@ pub const ASK_RECORDED: u16 = 163;
 pub const RECORDED_REPLY: u16 = 164;
 /// Ask a leader to respond when a request no longer waits for a large command. Needs format level 6.
 pub const LOCK_POLL: u16 = 165;
+/// Ask a syncer how long a namespace's new writes need to reach a peer.
+pub const BACKLOG: u16 = 166;
+/// Ask a node for the write marks of several groups that it leads. Needs format level 6.
+pub const MARKS: u16 = 167;
+/// Ask a leader whether its group has received a peer's copy. Needs format level 6.
+pub const IS_FILLED: u16 = 168;
