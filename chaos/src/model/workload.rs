@@ -134,7 +134,7 @@ impl Workload {
             let reply = client.call(&["WATCH", &first, &second]).await?;
             ensure!(matches!(reply, Value::Simple(_)), "WATCH: {reply:?}");
         }
-        let is_written = match self.observe(client, region, &[pair]).await?[0] {
+        let is_written = match self.progress(client, (pair, region), port).await? {
             Some(progress) => {
                 self.write(client, (pair, region), (progress, port), must_watch).await?
             }
@@ -166,6 +166,22 @@ impl Workload {
             Ok(_) => Ok(true),
             Err((_, error)) => bail!("{commands:?} in {}: {error}", self.regions[region]),
         }
+    }
+
+    /// How many writes of a pair a client sees. A forwarding port may read at the home, and so proves
+    /// nothing about its region's copy.
+    async fn progress(
+        &self,
+        client: &mut Client,
+        (pair, region): (usize, Region),
+        port: Port,
+    ) -> Result<Option<usize>> {
+        if port == Port::Plain {
+            return Ok(self.observe(client, region, &[pair]).await?[0]);
+        }
+        let keys = self.model.lock().keys(pair);
+        let states = read(client, &[keys]).await?;
+        Ok(self.model.lock().pairs[pair].progress(region, &states[0]))
     }
 
     /// Returns how many writes of each pair the region shows, if its state is one of the replay.
