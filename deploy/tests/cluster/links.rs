@@ -2,7 +2,7 @@
 
 pub mod additions;
 pub mod audit;
-mod clock_jump;
+pub mod clock_jump;
 pub mod conflicts;
 mod definitions;
 mod fenced_rejoin;

@@ -111,6 +111,12 @@ pub struct Config {
     /// node also accepts the writes that linked clusters forward.
     #[serde(default, deserialize_with = "lenient::number")]
     pub forwarding_port: Option<u16>,
+    /// That port serves only namespaces whose home it knows.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub forwarding_needs_home: bool,
+    /// Its writes fail at once when an outage has lasted this long.
+    #[serde(default, deserialize_with = "lenient::duration")]
+    pub forwarding_wait: Option<Duration>,
     /// Whether `listen.cluster_resp` redirects clients to a namespace's home in another cluster.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub cluster_follows_home: bool,
@@ -345,6 +351,8 @@ impl Config {
             sentinel_abstains_after: None,
             hide_sentinel_command: false,
             forwarding_port: None,
+            forwarding_needs_home: false,
+            forwarding_wait: None,
             cluster_follows_home: false,
         }
     }
@@ -431,6 +439,8 @@ impl Config {
         settings.options.sentinel_abstains_after = self.sentinel_abstains_after;
         settings.options.hide_sentinel_command = self.hide_sentinel_command;
         settings.options.forwarding_port = self.forwarding_port;
+        settings.options.forwarding_needs_home = self.forwarding_needs_home;
+        settings.options.forwarding_wait = self.forwarding_wait;
         settings.options.cluster_follows_home = self.cluster_follows_home;
         settings
     }
@@ -549,6 +559,8 @@ mod tests {
             sentinel_abstains_after = '10s'
             hide_sentinel_command = true
             forwarding_port = 6390
+            forwarding_needs_home = true
+            forwarding_wait = '5s'
             cluster_follows_home = true
             listen.resp = '127.0.0.1:6379'
         ";

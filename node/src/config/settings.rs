@@ -142,6 +142,13 @@ pub struct Options {
     /// port. Set it on all nodes or none. Default: none; set in the demo.
     #[serde(deserialize_with = "lenient::number")]
     pub forwarding_port: Option<u16>,
+    /// That port serves only namespaces whose home it knows. Default: `false`.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub forwarding_needs_home: bool,
+    /// Its writes fail at once when an [outage](../develop/forwarding.md#outages) has lasted this
+    /// long. Default: never.
+    #[serde(deserialize_with = "lenient::duration")]
+    pub forwarding_wait: Option<Duration>,
     /// The cluster port [redirects clients to the
     /// home](../develop/discovery.md#following-the-home-on-the-cluster-port). Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]

@@ -406,6 +406,10 @@ fn new_routing_table(
         Pace::new(config.raft.catch_up_bytes_per_second),
     );
     routes.set_script_time_limit(settings.lua_time_limit());
+    routes.forwarding.options.get_or_init(|| crate::router::forwarding::ForwardingOptions {
+        needs_home: settings.options.forwarding_needs_home,
+        wait: settings.options.forwarding_wait,
+    });
     routes.quorum_reads.get_or_init(|| settings.options.quorum_reads);
     if let Some(keys) = settings.options.cluster_port_keys {
         routes.cluster_port.configured.get_or_init(|| keys);

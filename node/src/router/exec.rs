@@ -120,6 +120,9 @@ impl Router {
             }
             let Some(stopped) = retry.left().first() else { return replies };
             let is_postponed = retry.is_postponed();
+            if is_postponed && limits.is_shared {
+                break not_reached();
+            }
             next = match retry.decide(self.may_claim(stopped), Instant::now()) {
                 Decision::Resend { pause, hint } => {
                     if let Some(pause) = pause {

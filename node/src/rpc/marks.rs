@@ -2,14 +2,18 @@
 //! acknowledged writes), and whether the writes of a mark have arrived.
 
 use super::{NodeService, Pending, bad_payload, retry, unreadable};
+use crate::router::forwarding::filled_answer;
 use crate::router::split_gates::open_mark;
 use bytes::Bytes;
-use flotilla_group::messages::marks::{Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest};
+use flotilla_group::messages::marks::{
+    Arrival, ArrivalRequest, EarlierWritesRequest, LedMarks, MarkRequest, MarksRequest,
+};
 use flotilla_group::messages::recorded::ReplyQuery;
 use flotilla_group::messages::sync::Answer;
 use flotilla_group::messages::token::WriteMark;
 use flotilla_net::transport::RpcRefused;
 use flotilla_topology::ids::Role;
+use futures::future::join_all;
 
 impl NodeService {
     pub(super) fn mark(&self, caller: Role, payload: &Bytes) -> Result<Pending, RpcRefused> {
@@ -31,6 +35,25 @@ impl NodeService {
             }
             Ok(group.mark().await.map_err(|e| unreadable(&e))?.encode())
         }))
+    }
+
+    pub(super) fn marks(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let request = MarksRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let groups = Vec::from_iter(request.groups.iter().filter_map(|id| self.group(*id).ok()));
+        Ok(Box::pin(async move {
+            let asks = Vec::from_iter(groups.iter().map(|group| open_mark(group)));
+            // The caller asks for each of the others by itself, and then learns the cause.
+            let marks = join_all(asks).await.into_iter().filter_map(|answer| match answer {
+                Ok(Answer::Done(mark)) => Some(mark),
+                _ => None,
+            });
+            Ok(Answer::Done(LedMarks { marks: marks.collect() }).encode())
+        }))
+    }
+
+    pub(super) fn is_filled(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let group = self.group(MarkRequest::decode(payload).map_err(|e| bad_payload(&e))?.group)?;
+        Ok(Box::pin(async move { Ok(filled_answer(&group).await.encode()) }))
     }
 
     pub(super) fn earlier_writes(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {

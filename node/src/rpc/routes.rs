@@ -78,6 +78,8 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::MARK => {
             (Only(&[Node, Syncer]), Spawned(|node, it| node.mark(it.peer.role, it.payload)))
         }
+        kinds::MARKS => (Only(&[Node]), Spawned(|node, it| node.marks(it.payload))),
+        kinds::IS_FILLED => (Only(&[Node]), Spawned(|node, it| node.is_filled(it.payload))),
         kinds::ARRIVAL => (Only(&[Node, Syncer]), Spawned(|node, it| node.arrival(it.payload))),
         kinds::EARLIER_WRITES => {
             (Only(&[Node]), Spawned(|node, it| node.earlier_writes(it.payload)))
@@ -176,7 +178,7 @@ mod tests {
         };
         let node = (1..=8)
             .chain(20..=29)
-            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165]);
+            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165, 167, 168]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));

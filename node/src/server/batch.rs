@@ -361,7 +361,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         record.update(|state| state.command = command.spec.name);
         let blocked = BlockedClient::begin(shared.clone(), record.clone());
         let mut served = match self.session.is_forwarding() && needs_home(&command) {
-            true => shared.forwarder().wait_for_home(view, command.clone(), blocked),
+            true => shared.forwarder().clone().wait_for_home(view, command.clone(), blocked),
             false => shared.backend.clone().wait(view, command.clone(), blocked),
         };
         let (mut users, mut denial) = (shared.users.watch(), None);
@@ -462,18 +462,28 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     async fn execute_sub_batch(&mut self, sub_batch: Vec<Command>) -> Executed {
-        let commands = sub_batch.len();
         let answered = |replies| Executed { replies, postponed: Vec::new(), commands: Vec::new() };
         if sub_batch.is_empty() {
             return answered(Vec::new());
         }
-        if self.session.is_forwarding() && needs_home(&sub_batch[0]) {
-            return Box::pin(self.forward_commands(sub_batch)).await;
-        }
         let view = match self.session.view() {
             Ok(view) => view,
-            Err(reply) => return answered(vec![reply; commands]),
+            Err(reply) => {
+                self.outgoing.discard_transactions();
+                return answered(vec![reply; sub_batch.len()]);
+            }
         };
+        if self.session.is_forwarding() && needs_home(&sub_batch[0]) {
+            Box::pin(self.forward_writes(view, sub_batch)).await
+        } else if self.session.is_forwarding() && !self.reads_locally(view) {
+            Box::pin(self.read_from_source(view, sub_batch)).await
+        } else {
+            self.execute_here(view, sub_batch).await
+        }
+    }
+
+    async fn execute_here(&mut self, view: SessionView, sub_batch: Vec<Command>) -> Executed {
+        let commands = sub_batch.len();
         let view = view_for(view, &sub_batch[0]);
         let writes = sub_batch.iter().any(|command| command.spec.is_write());
         if writes {

@@ -42,6 +42,8 @@ pub struct BatchLimits {
     pub(crate) presence: Option<Arc<Presence>>,
     /// The caller resends refused commands, so no later stage of the batch may overtake them.
     pub(crate) stops_at_refusal: bool,
+    /// Other clients wait for this batch, so it is refused where it would wait for a large command.
+    pub(crate) is_shared: bool,
     /// Bytes of the replies so far.
     bytes: AtomicUsize,
     postponing: AtomicBool,
@@ -77,6 +79,7 @@ impl BatchLimits {
             deadline,
             presence: None,
             stops_at_refusal: false,
+            is_shared: false,
             bytes: 0.into(),
             postponing: false.into(),
         }

@@ -9,11 +9,11 @@ use super::local;
 use bytes::Bytes;
 use flotilla_group::messages::forwarding::Step;
 use flotilla_group::messages::transaction::{Watch, watch_reply, watched};
-use flotilla_protocol::command::{Command, Family, Flags, Id};
+use flotilla_protocol::command::{Command, Family, Flags, Id, Place};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::is_read_only_script;
 use flotilla_topology::api::Home;
-use flotilla_topology::ids::GroupId;
+use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,15 @@ pub(crate) trait Forwarder: Send + Sync + 'static {
     /// Executes steps in order. Once it returns, reads in this cluster see their writes.
     fn execute_at_home(self: Arc<Self>, request: HomeRequest) -> BoxFuture<'static, HomeReplies>;
 
+    /// Whether [`Forwarder::read_source`] is known to be this cluster, without any wait.
+    fn reads_locally(&self, namespace: NamespaceId) -> bool;
+
+    /// Where a namespace is read.
+    fn read_source(&self, namespace: NamespaceId) -> BoxFuture<'_, ReadSource>;
+
+    /// Whether the format level allows a request with [`HomeRequest::is_read`].
+    fn may_read_at_home(&self, namespace: NamespaceId) -> bool;
+
     /// As [`Backend::wait`](super::Backend::wait), but the command is executed in the home.
     fn wait_for_home(
         self: Arc<Self>,
@@ -30,6 +39,15 @@ pub(crate) trait Forwarder: Send + Sync + 'static {
         command: Command,
         blocked: BlockedClient,
     ) -> BoxFuture<'static, Option<Reply>>;
+}
+
+/// Where a forwarding port reads.
+pub(crate) enum ReadSource {
+    Local,
+    /// With the reply to a command that cannot be sent there.
+    Home(Reply),
+    /// With the reply to every read.
+    Nowhere(Reply),
 }
 
 /// Consecutive requests of one connection.
@@ -41,6 +59,8 @@ pub(crate) struct HomeRequest {
     pub(crate) deadline: Option<Deadline>,
     /// The step is a blocking command. It gets one attempt, since its caller does the waiting.
     pub(crate) is_blocking: bool,
+    /// The steps only read, and their replies need not wait for this cluster.
+    pub(crate) is_read: bool,
     /// The assignment under which the first watch of a transaction began.
     pub(crate) watched_home: Option<Home>,
     /// The description of the client, if a step is a bulk delete.
@@ -55,6 +75,8 @@ pub(crate) struct HomeReplies {
     pub(crate) replies: Vec<Reply>,
     /// The assignment under which the last attempt was made, if the namespace has a home.
     pub(crate) home: Option<Home>,
+    /// The positions of the steps that were not executed, and that no later step has overtaken.
+    pub(crate) unapplied: Vec<usize>,
 }
 
 /// Whether a command is executed in the home. `EXEC` stands for a transaction that is.
@@ -67,6 +89,17 @@ pub(super) fn needs_home(command: &Command) -> bool {
         Id::Eval | Id::EvalSha => !is_read_only_script(&command.args[1]),
         _ => spec.flags.has(Flags::WRITE) || command.is_clean(),
     }
+}
+
+/// Whether the home can answer a read in place of this cluster. Cursors and blocked clients belong
+/// to one cluster.
+pub(super) fn is_portable_read(command: &Command) -> bool {
+    command.spec.place == Place::Group
+        && !command.spans_groups()
+        && !matches!(command.spec.id, Id::Hscan | Id::Sscan | Id::Zscan)
+        && !command.may_block()
+        && !is_message(command)
+        && !Step::Command(command.clone()).writes()
 }
 
 /// Whether a command is a message, which is published in the client's own cluster.

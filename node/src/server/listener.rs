@@ -80,8 +80,8 @@ impl Shared {
     }
 
     /// Only for connections of the forwarding port.
-    pub(super) fn forwarder(&self) -> Arc<dyn Forwarder> {
-        self.forwarder.get().expect("the port is opened with its forwarder").clone()
+    pub(super) fn forwarder(&self) -> &Arc<dyn Forwarder> {
+        self.forwarder.get().expect("the port is opened with its forwarder")
     }
 
     pub(super) fn following(&self) -> Following {

@@ -58,6 +58,8 @@ pub(super) struct Session {
     pub(super) transaction: Pending,
     /// On the forwarding port, the assignment under which its oldest watch began.
     pub(super) watched_home: Option<Home>,
+    /// On that port, the start of the batch whose read last got `-LOADING`, and that reply.
+    pub(super) refused_read: Option<Box<(std::time::Instant, Reply)>>,
     /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
@@ -95,6 +97,7 @@ impl Session {
             silence: Silence::Off,
             transaction: Pending::default(),
             watched_home: None,
+            refused_read: None,
             closing: false,
             sub_batch_size: SubBatchSize::default(),
             pushes: None,

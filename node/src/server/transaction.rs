@@ -90,6 +90,11 @@ impl Pending {
         !self.watches.is_empty()
     }
 
+    /// Whether a watched key, or one of its fields, has an expiry.
+    pub(super) fn watches_an_expiry(&self) -> bool {
+        self.watches.iter().any(|(_, watch)| watch.since.end_ms != 0)
+    }
+
     /// The commands queued since MULTI.
     pub(super) fn queued(&self) -> impl Iterator<Item = &Command> {
         let all = self.queue.iter().flat_map(|queue| &queue.commands);

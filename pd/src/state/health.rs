@@ -217,6 +217,7 @@ impl State {
         }
         self.disk_notices(&mut notices);
         self.script_notices(&mut notices);
+        self.forwarding_notices(&mut notices);
         self.schedule_notices(&mut notices);
         self.archive_notices(&mut notices);
         self.size_limit_notices(&mut notices);

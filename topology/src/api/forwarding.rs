@@ -21,6 +21,9 @@ pub struct ForwardingReport {
     /// The namespaces whose writes have been failing or waiting for several seconds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<ForwardingFault>,
+    /// The synced namespaces that the port has lately written locally, although others have a home.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub homeless: Vec<NamespaceId>,
 }
 
 /// Why the forwarded writes of a namespace keep failing or waiting.

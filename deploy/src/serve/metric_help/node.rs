@@ -116,6 +116,11 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
          arrive locally.",
     ),
     counter(
+        "flotilla_forwarding_frames_total",
+        "",
+        "Frames that this node sent to a home. Under load, one has the writes of many clients.",
+    ),
+    counter(
         "flotilla_forwarding_accepted_total",
         "",
         "Writes that this node accepted from the forwarding ports of other clusters.",

@@ -4,7 +4,9 @@ mod commands;
 mod counters;
 mod faults;
 mod frameworks;
+mod load;
 mod moves;
+mod reads;
 mod security;
 mod takeover;
 

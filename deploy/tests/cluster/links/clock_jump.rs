@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Sets the clocks of a region so far ahead of the true time, and returns its processes.
-fn set_clocks(demo: &Demo, region: &str, ms: i64) -> Vec<String> {
+pub fn set_clocks(demo: &Demo, region: &str, ms: i64) -> Vec<String> {
     let clocks = Path::new(&demo.state).with_file_name("demo").join("clocks");
     std::fs::create_dir_all(&clocks).unwrap();
     let names = demo.pids().into_iter().map(|(name, _)| name);

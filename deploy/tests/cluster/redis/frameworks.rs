@@ -65,7 +65,7 @@ impl Program {
     }
 
     /// Waits for its end, and returns its output if it failed.
-    fn failure(mut self) -> Option<String> {
+    pub fn failure(mut self) -> Option<String> {
         let status = loop {
             match self.child.try_wait().unwrap() {
                 None if self.started.elapsed() < RUN_MAX => {

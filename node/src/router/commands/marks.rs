@@ -8,6 +8,7 @@
 
 mod delivery;
 
+use crate::router::forwarding::filled_answer;
 use crate::router::split_gates::open_mark;
 use crate::router::transact::no_map;
 use crate::router::{RETRY_PAUSE_MIN, RoutingTable, Target};
@@ -15,7 +16,8 @@ use bytes::Bytes;
 use flotilla_base::backoff::Backoff;
 use flotilla_base::codec::WireValue;
 use flotilla_group::messages::marks::{
-    Arrival, ArrivalRequest, EarlierWritesRequest, MarkRequest, POLL_MAX, Probe, ProbeRequest,
+    Arrival, ArrivalRequest, EarlierWritesRequest, LedMarks, MarkRequest, MarksRequest, POLL_MAX,
+    Probe, ProbeRequest,
 };
 use flotilla_group::messages::recorded::{ReplyLookup, ReplyQuery};
 use flotilla_group::messages::sync::Answer;
@@ -24,8 +26,10 @@ use flotilla_group::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use flotilla_net::transport::{Class, kinds};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, NamespaceInfo};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, NamespaceId, Origin, Role};
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -144,6 +148,47 @@ impl RoutingTable {
                     let request = MarkRequest { group }.encode();
                     self.call((Role::Node, node.as_str()), Class::Forward, kinds::MARK, request)
                         .await
+                }
+                Target::Unknown => None,
+            }
+        };
+        self.ask_leader(group, ask).await
+    }
+
+    /// The marks of these groups, in their order. It asks each other node once, if that leads them.
+    async fn marks(&self, map: &ClusterMap, groups: Vec<GroupId>) -> Result<Vec<WriteMark>, Reply> {
+        let mut led = BTreeMap::<String, Vec<GroupId>>::new();
+        for group in groups.iter().filter(|_| map.level.has(Feature::ForwardFrames)) {
+            if let Target::Node(node) = self.leader(map, *group, None) {
+                led.entry(node.as_str().to_owned()).or_default().push(*group);
+            }
+        }
+        let asks = Vec::from_iter(led.into_iter().map(|(node, groups)| async move {
+            let (to, request) = ((Role::Node, node.as_str()), MarksRequest { groups }.encode());
+            match self.call(to, Class::Forward, kinds::MARKS, request).await {
+                Some(Answer::Done(LedMarks { marks })) => marks,
+                _ => Vec::new(),
+            }
+        }));
+        let known = join_all(asks).await.into_iter().flatten();
+        let known = &BTreeMap::from_iter(known.map(|mark| (mark.group, mark)));
+        let each = Vec::from_iter(groups.into_iter().map(|group| async move {
+            match known.get(&group) {
+                Some(mark) => Ok(*mark),
+                None => self.mark(group).await,
+            }
+        }));
+        try_join_all(each).await
+    }
+
+    /// Asks a group whether it has received a peer's copy.
+    pub(in crate::router) async fn ask_if_filled(&self, group: GroupId) -> Result<bool, Reply> {
+        let ask = |leader| async move {
+            match leader {
+                Target::Local(leader) => Some(filled_answer(&leader).await),
+                Target::Node(node) => {
+                    let (node, request) = ((Role::Node, node.as_str()), MarkRequest { group });
+                    self.call(node, Class::Forward, kinds::IS_FILLED, request.encode()).await
                 }
                 Target::Unknown => None,
             }
@@ -325,12 +370,12 @@ impl RoutingTable {
         let mut each = Vec::new();
         for &id in wanted {
             let info = map.namespace(id).ok_or_else(dropped)?;
-            let marks: Vec<_> = map.groups_of(id).map(|group| self.mark(group.id)).collect();
-            if marks.is_empty() {
+            let groups = Vec::from_iter(map.groups_of(id).map(|group| group.id));
+            if groups.is_empty() {
                 return Err(Reply::error("TRYAGAIN the namespace has no groups yet"));
             }
-            let name = info.spec.name.clone();
-            each.push(async move { Ok::<_, Reply>((name, try_join_all(marks).await?)) });
+            let (name, marks) = (info.spec.name.clone(), self.marks(&map, groups));
+            each.push(async move { Ok::<_, Reply>((name, marks.await?)) });
         }
         let origin = Origin { cluster: map.cluster, incarnation: map.incarnation };
         Ok(Token { origin, namespaces: try_join_all(each).await? })

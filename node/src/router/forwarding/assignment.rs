@@ -1,6 +1,8 @@
 //! What a node remembers about one assignment of a home, so that most requests need no checks of
 //! their own.
 
+use super::backlog::Backlogs;
+use super::frames::Gathering;
 use super::hold::{Arrivals, Rounds};
 use crate::router::RoutingTable;
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
@@ -28,7 +30,9 @@ pub(super) struct Assignment {
     /// When a request first found that this cluster is the home, but not open.
     pub(super) opening_since: OnceLock<Instant>,
     pub(super) arrivals: Arrivals,
+    pub(super) gathering: Gathering,
     pub(super) rounds: Rounds,
+    pub(super) backlogs: Backlogs,
 }
 
 impl Assignments {

@@ -31,6 +31,8 @@ pub(super) struct Client {
     pub(super) session: SessionView,
     pub(super) deadline: Option<Deadline>,
     pub(super) presence: Option<Arc<Presence>>,
+    /// Its steps share their frame with those of other clients.
+    pub(super) is_shared: bool,
 }
 
 impl Router {
@@ -150,7 +152,7 @@ impl Router {
         let memory = self.routes.reply_memory();
         let mut limits =
             BatchLimits::new(&commands, session.reply_bytes_max, memory, client.deadline);
-        limits.stops_at_refusal = true;
+        (limits.stops_at_refusal, limits.is_shared) = (true, client.is_shared);
         limits.presence.clone_from(&client.presence);
         let mut replies = self.clone().run(session, commands, limits).await.replies;
         replies.resize_with(count, not_reached); // reads that were postponed for lack of memory

@@ -1,7 +1,7 @@
 //! Executes the writes of a forwarding port in the home of their namespace, wherever that is.
 //!
 //! ```text
-//! this loop -> send -> own syncer == QUIC ==> home's syncer -> serve -> execute
+//! this loop -> send -> frames -> own syncer == QUIC ==> home's syncer -> serve -> execute
 //!          \-> execute, if this cluster is the home
 //! ```
 //!
@@ -11,25 +11,32 @@
 //!   cut off counts as not applied (`resolve`).
 //! * A reply from another cluster is held until this one has all that the home had acknowledged by
 //!   then (`hold`). No connection needs state to read its writes.
+//! * A home starts no write that would arrive too late for that (`backlog`, `patience`).
 //! * A home never passes a request on, so no request circles while the home moves.
 //! * A transaction fails unless it is executed under the assignment of its watches.
 
 mod assignment;
+mod backlog;
 mod execute;
+mod frames;
 mod handover;
 mod hold;
 mod order;
+mod patience;
 mod resolve;
 mod scope;
 mod send;
 mod serve;
+mod source;
 pub(crate) mod stats;
+
+pub(crate) use source::filled_answer;
 
 use crate::router::commands::transfer;
 use crate::router::transact::no_map;
 use crate::router::{RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, Router};
 use crate::server::discovery::Writability;
-use crate::server::forwarding::{Forwarder, HomeReplies, HomeRequest};
+use crate::server::forwarding::{Forwarder, HomeReplies, HomeRequest, ReadSource};
 use crate::server::{BatchLimits, BlockedClient, SessionView};
 use flotilla_base::backoff::Backoff;
 use flotilla_eval::Awaited;
@@ -41,9 +48,11 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, NamespaceId};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use patience::{LOCAL_ATTEMPT, Patience, REMOTE_ATTEMPT};
+use send::Sending;
 use stats::Counts;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -53,6 +62,15 @@ const HOME_WAIT_MAX: Duration = Duration::from_secs(10);
 /// They then ask the leaders, since a lagging replica can make an open home look closed.
 const OPENING_WAIT_MAX: Duration = Duration::from_secs(1);
 
+const NO_HOME: &str = "this cluster knows no home of the namespace, and has forwarding_needs_home";
+
+/// The node's settings that begin with `forwarding_`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ForwardingOptions {
+    pub(crate) needs_home: bool,
+    pub(crate) wait: Option<Duration>,
+}
+
 /// A node's state of forwarding.
 #[derive(Default)]
 pub(crate) struct Forwarding {
@@ -61,7 +79,28 @@ pub(crate) struct Forwarding {
     /// hold its lease.
     pub(crate) waiting_homes: Mutex<BTreeMap<NamespaceId, Option<ClusterId>>>,
     assignments: assignment::Assignments,
-    in_flight: send::InFlight,
+    /// Set before the port opens.
+    pub(crate) options: OnceLock<ForwardingOptions>,
+    in_flight: frames::InFlight,
+    outages: patience::Outages,
+    filled: source::Filled,
+}
+
+impl Forwarding {
+    fn options(&self) -> ForwardingOptions {
+        self.options.get().copied().unwrap_or_default()
+    }
+
+    /// Notes the result of an attempt. Returns whether an outage has outlasted `forwarding_wait`.
+    fn is_out_of_time(&self, request: &HomeRequest, began: Instant, has_failed: bool) -> bool {
+        // A blocking pop that finds nothing succeeds without the home.
+        let Some(wait) = self.options().wait.filter(|_| !request.is_blocking) else { return false };
+        let service = (request.session.namespace, request.is_read);
+        if !has_failed {
+            self.outages.end(service);
+        }
+        has_failed && self.outages.extend(service, began, Instant::now()) >= wait
+    }
 }
 
 /// Why an attempt executed nothing.
@@ -70,6 +109,8 @@ enum Obstacle {
     Passing(String),
     /// This is the reply to every step.
     Lasting(Reply),
+    /// It did not start, because its client may be about to resend the request.
+    Untimely,
 }
 
 /// The progress of a request. The request itself keeps only the steps that have no reply yet.
@@ -82,6 +123,8 @@ struct Progress {
     home: Option<Home>,
     /// An attempt has found that this cluster is not the home.
     is_forwarded: bool,
+    /// No attempt has ended yet.
+    is_first: bool,
 }
 
 impl Progress {
@@ -92,6 +135,7 @@ impl Progress {
             counts: Counts::default(),
             home: None,
             is_forwarded: false,
+            is_first: true,
         }
     }
 
@@ -134,6 +178,18 @@ impl Forwarder for Router {
         Box::pin(self.follow_home(request))
     }
 
+    fn reads_locally(&self, namespace: NamespaceId) -> bool {
+        self.has_whole_copy(namespace)
+    }
+
+    fn read_source(&self, namespace: NamespaceId) -> BoxFuture<'_, ReadSource> {
+        Box::pin(self.find_source(namespace))
+    }
+
+    fn may_read_at_home(&self, namespace: NamespaceId) -> bool {
+        self.can_read_home(namespace)
+    }
+
     fn wait_for_home(
         self: Arc<Self>,
         session: SessionView,
@@ -153,6 +209,7 @@ impl Router {
             limits: BatchLimits::of_writes(session.reply_bytes_max, None),
             deadline: self.deadline(),
             is_blocking: true,
+            is_read: false,
             watched_home: None,
             deleter: None,
             stop: None,
@@ -187,10 +244,14 @@ impl Router {
         let mut progress = Progress::new(request.steps.len());
         let mut backoff = Backoff::new(RETRY_PAUSE_MIN, RETRY_PAUSE_MAX);
         let mut until = began + HOME_WAIT_MAX;
+        let patience = Patience { began, deadline: request.deadline };
         loop {
-            match self.attempt(&request, &mut progress).await {
+            let mut has_failed = true;
+            match self.attempt(&request, patience, &mut progress).await {
                 Ok(outcomes) => {
+                    let unknown = progress.counts.unknown;
                     if progress.record(&mut request, outcomes) {
+                        has_failed = progress.counts.unknown > unknown;
                         until = Instant::now() + HOME_WAIT_MAX;
                         backoff.reset();
                     }
@@ -200,8 +261,11 @@ impl Router {
                     progress.refuse_rest(&not_applied(&cause));
                 }
                 Err(Obstacle::Lasting(reply)) => break progress.refuse_rest(&reply),
+                Err(Obstacle::Untimely) => {}
             }
-            if request.steps.is_empty() || request.is_blocking {
+            progress.is_first = false;
+            let is_out_of_time = self.routes.forwarding.is_out_of_time(&request, began, has_failed);
+            if request.steps.is_empty() || request.is_blocking || is_out_of_time {
                 break;
             }
             if let Some(refusal) = request.limits.refusal() {
@@ -213,19 +277,20 @@ impl Router {
                 break;
             }
         }
-        let Progress { replies, mut counts, home, is_forwarded, .. } = progress;
+        let Progress { replies, left, mut counts, home, is_forwarded, .. } = progress;
         // A blocked client goes on waiting, so its attempt has not failed yet.
-        if is_forwarded && (request.steps.is_empty() || !request.is_blocking) {
+        if is_forwarded && !request.is_read && (request.steps.is_empty() || !request.is_blocking) {
             counts.not_applied = request.steps.iter().filter(|step| step.writes()).count() as u64;
             stats.record(namespace, counts, began.elapsed());
         }
-        HomeReplies { replies, home }
+        HomeReplies { replies, home, unapplied: left }
     }
 
     /// Tries the steps that are left, wherever the home is now.
     async fn attempt(
         self: &Arc<Self>,
         request: &HomeRequest,
+        patience: Patience,
         progress: &mut Progress,
     ) -> Result<Vec<StepOutcome>, Obstacle> {
         let HomeRequest { session, steps, .. } = request;
@@ -249,13 +314,32 @@ impl Router {
         {
             return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
         }
+        let is_elsewhere = |(home, writability): (Home, Writability)| match request.is_read {
+            true => home.cluster != map.cluster,
+            false => matches!(writability, Writability::Elsewhere(_)),
+        };
+        let needed = if known.is_some_and(is_elsewhere) { REMOTE_ATTEMPT } else { LOCAL_ATTEMPT };
+        let is_first = progress.is_first;
+        if !is_first && !request.is_read && patience.ends_within(needed, Instant::now()) {
+            return Err(Obstacle::Untimely);
+        }
         match known {
-            Some((home, Writability::Elsewhere(_))) => {
+            None if self.routes.forwarding.options().needs_home => {
+                progress.is_forwarded = true;
+                return Err(Obstacle::Passing(NO_HOME.into()));
+            }
+            None if info.spec.synced && !map.homes.is_empty() => {
+                self.routes.forwarding.stats.note_homeless(info.id);
+            }
+            Some(found @ (home, _)) if is_elsewhere(found) => {
                 if request.is_blocking && Box::pin(self.has_nothing_to_pop(&map, request)).await {
                     return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
                 }
                 progress.is_forwarded = true;
-                return Box::pin(self.send_to_home(&map, info, home, request)).await;
+                let (map, namespace) = (&*map, info);
+                let sending =
+                    Sending { map, namespace, home, request, patience, may_share: is_first };
+                return Box::pin(self.send_to_home(sending)).await;
             }
             Some((_, Writability::Unknown)) => {
                 progress.is_forwarded = true;
@@ -272,8 +356,8 @@ impl Router {
             }
             _ => {}
         }
-        let presence = request.limits.presence.clone();
-        let client = execute::Client { session: *session, deadline: request.deadline, presence };
+        let (deadline, presence) = (request.deadline, request.limits.presence.clone());
+        let client = execute::Client { session: *session, deadline, presence, is_shared: false };
         Ok(self.execute_steps(&map, &client, steps).await)
     }
 }

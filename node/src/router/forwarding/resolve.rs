@@ -9,7 +9,8 @@
 //! writes, which would repeat one that was sent again.
 
 use super::execute::outcome_of;
-use super::send::Exchanged;
+use super::patience::Patience;
+use super::send::{Exchanged, Sending};
 use super::{HOME_WAIT_MAX, Obstacle, is_abandoned, not_applied};
 use crate::router::scatter::place;
 use crate::router::{RETRY_PAUSE_MAX, Router};
@@ -22,6 +23,7 @@ use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::slot::Slot;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
@@ -38,6 +40,7 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// An attempt whose reply the home records.
 struct Attempt<'a> {
     request: &'a HomeRequest,
+    patience: Patience,
     namespace: &'a NamespaceInfo,
     home: Home,
     /// This cluster's group of the keys.
@@ -76,22 +79,20 @@ impl Router {
 
     /// Sends a request whose reply the home records. `None` if it must be sent without a record.
     pub(super) async fn send_recorded(
-        &self,
-        map: &ClusterMap,
-        namespace: &NamespaceInfo,
-        home: Home,
-        request: &HomeRequest,
+        self: &Arc<Self>,
+        sending: Sending<'_>,
     ) -> Result<Option<StepOutcome>, Obstacle> {
-        let waits = self.routes.forwarding.waiting_homes.lock().contains_key(&namespace.id);
-        let at = waits.then(|| self.place_of_record(map, request.session, &request.steps));
-        let Some((group, _)) = at.flatten() else { return Ok(None) };
+        let Sending { map, namespace, home, request, patience, .. } = sending;
+        let Some((group, _)) = self.place_of_record(map, request.session, &request.steps) else {
+            return Ok(None);
+        };
         let (id, sent) = (rand::random(), Instant::now());
-        let attempt = Attempt { request, namespace, home, group, id, sent };
+        let attempt = Attempt { request, patience, namespace, home, group, id, sent };
         // A takeover can be over before the link to a dead home has timed out.
         let mut resolved = Box::pin(self.resolve(&attempt));
         let exchanged = tokio::select! {
             biased;
-            exchanged = self.exchange(map, namespace, home, request, Some(id)) => exchanged?,
+            exchanged = self.exchange(sending, Some(id)) => exchanged?,
             outcome = &mut resolved => return Ok(Some(outcome)),
         };
         let Exchanged::Outcomes(mut outcomes) = exchanged else { return Ok(None) };
@@ -159,10 +160,14 @@ impl Router {
 
     /// Returns when the client should be told that the outcome is unknown.
     async fn give_up(&self, attempt: &Attempt<'_>) {
-        let Attempt { request, sent, .. } = attempt;
+        let Attempt { request, patience, sent, .. } = attempt;
+        let is_short = || {
+            sent.elapsed() < SHORT_WAIT_MAX
+                && !patience.ends_within(RETRY_PAUSE_MAX, Instant::now())
+        };
         while sent.elapsed() < HOME_WAIT_MAX
             && !is_abandoned(request)
-            && (sent.elapsed() < SHORT_WAIT_MAX || self.is_worth_waiting(attempt))
+            && (is_short() || self.is_worth_waiting(attempt))
         {
             request.limits.presence.iter().for_each(|presence| presence.ask());
             sleep(RETRY_PAUSE_MAX).await;

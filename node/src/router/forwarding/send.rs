@@ -1,38 +1,34 @@
-//! The standby's side of one attempt: sends steps through a syncer, and holds their replies.
+//! The standby's side of one attempt: makes a request of the steps, and judges what becomes of it.
 
+use super::frames::{Route, Sent, may_share};
+use super::patience::Patience;
 use super::{Obstacle, not_applied};
 use crate::router::Router;
 use crate::server::forwarding::HomeRequest;
 use crate::server::unknown_outcome;
 use bytes::Bytes;
+use flotilla_group::messages::forward_frame::Framing;
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
-use flotilla_group::messages::relay::{RELAY_TIME_MAX, RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::messages::script::long_body;
-use flotilla_net::transport::{Class, RpcError, kinds};
 use flotilla_protocol::command::{Family, Id};
 use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
-use flotilla_topology::ids::{ClusterId, Role};
-use rand::seq::SliceRandom;
+use flotilla_topology::features::Feature;
+use flotilla_topology::ids::ClusterId;
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use std::sync::Arc;
+use std::time::Instant;
 
-/// The bytes of requests that a node has in flight to its syncers. A larger request goes alone.
-const IN_FLIGHT_BYTES_MAX: usize = 24 << 20;
-/// What a request counts at least. This also keeps their number below the limit of a connection.
-const REQUEST_BYTES_MIN: usize = 8 << 10;
-/// How long one attempt waits for its turn.
-const TURN_WAIT_MAX: Duration = Duration::from_secs(1);
-
-/// One permit for each byte that may be in flight.
-pub(super) struct InFlight(Semaphore);
-
-impl Default for InFlight {
-    fn default() -> InFlight {
-        InFlight(Semaphore::new(IN_FLIGHT_BYTES_MAX))
-    }
+/// One attempt to execute a request in another cluster.
+#[derive(Clone, Copy)]
+pub(super) struct Sending<'a> {
+    pub(super) map: &'a ClusterMap,
+    pub(super) namespace: &'a NamespaceInfo,
+    pub(super) home: Home,
+    pub(super) request: &'a HomeRequest,
+    pub(super) patience: Patience,
+    /// Only a first attempt shares a frame, because a later one may wait for a large command.
+    pub(super) may_share: bool,
 }
 
 /// Which long scripts a request carries. It carries none of them twice.
@@ -54,18 +50,21 @@ pub(super) enum Exchanged {
 impl Router {
     /// Executes the request's steps in another cluster.
     pub(super) async fn send_to_home(
-        &self,
-        map: &ClusterMap,
-        namespace: &NamespaceInfo,
-        home: Home,
-        request: &HomeRequest,
+        self: &Arc<Self>,
+        mut sending: Sending<'_>,
     ) -> Result<Vec<StepOutcome>, Obstacle> {
-        let checked = self.check_own_copy(map, namespace, home).await;
-        checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
-        if let Some(outcome) = self.send_recorded(map, namespace, home, request).await? {
-            return Ok(vec![outcome]);
+        if !sending.request.is_read {
+            let checked = self.check_own_copy(sending.map, sending.namespace, sending.home).await;
+            checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
         }
-        match self.exchange(map, namespace, home, request, None).await? {
+        if self.routes.forwarding.waiting_homes.lock().contains_key(&sending.namespace.id) {
+            match self.send_recorded(sending).await? {
+                Some(outcome) => return Ok(vec![outcome]),
+                // The home then waits for a peer, and a shared frame would wait with it.
+                None => sending.may_share = false,
+            }
+        }
+        match self.exchange(sending, None).await? {
             Exchanged::Outcomes(outcomes) => Ok(outcomes),
             Exchanged::Unrecordable => Err(Obstacle::Passing("the home executed nothing".into())),
         }
@@ -94,16 +93,25 @@ impl Router {
         Ok(())
     }
 
+    fn route(&self, map: &ClusterMap, namespace: &NamespaceInfo, home: Home) -> Route {
+        let has_frames = self.routes.policy(map, namespace.id).allows(Feature::ForwardFrames);
+        Route {
+            home: home.cluster,
+            assignment: self.routes.forwarding.assignments.get(map, namespace.id, home),
+            framing: if has_frames { Framing::Frames } else { Framing::Single },
+        }
+    }
+
     /// Sends the steps once, and holds their replies.
     pub(super) async fn exchange(
-        &self,
-        map: &ClusterMap,
-        namespace: &NamespaceInfo,
-        home: Home,
-        request: &HomeRequest,
+        self: &Arc<Self>,
+        sending: Sending<'_>,
         reply_id: Option<u64>,
     ) -> Result<Exchanged, Obstacle> {
-        let assignment = self.routes.forwarding.assignments.get(map, namespace.id, home);
+        let Sending { map, namespace, home, request, patience, .. } = sending;
+        let route = self.route(map, namespace, home);
+        let is_shared =
+            sending.may_share && route.framing == Framing::Frames && may_share(&request.steps);
         let name = map.peer(home.cluster).map_or("?", |peer| &peer.name);
         let about = |reason: &str| format!("forwarding to the home `{name}` failed: {reason}");
         for bodies in [Bodies::OfEval, Bodies::All] {
@@ -114,37 +122,29 @@ impl Router {
                 reply_id,
                 ..empty_request(namespace, home)
             };
-            let relay = self.relay(map, home.cluster, message.encode());
-            let late = |_| Relayed::Unknown("it did not answer in time".into());
-            let answer = match timeout(time_left(request), relay).await.unwrap_or_else(late) {
-                Relayed::Answered(answer) => answer,
-                Relayed::Unavailable(reason) => return Err(Obstacle::Passing(about(&reason))),
-                Relayed::Unknown(reason) => return Ok(self.unanswered(request, &about(&reason))),
-                Relayed::Refused(reason) => {
+            let sent = match is_shared {
+                true => self.send_shared(&route, message, patience).await,
+                false => self.send_alone(&route, message, (patience, !request.is_read)).await,
+            };
+            let (outcomes, missing) = match sent {
+                Sent::Answered(ForwardAnswer::NeedsBodies, _) => continue,
+                Sent::Answered(ForwardAnswer::Unrecordable, _) => {
+                    return Ok(Exchanged::Unrecordable);
+                }
+                Sent::Answered(ForwardAnswer::Executed { outcomes, .. }, missing) => {
+                    (outcomes, missing)
+                }
+                Sent::Unavailable(reason) => return Err(Obstacle::Passing(about(&reason))),
+                Sent::Unknown(reason) => return Ok(self.unanswered(request, &about(&reason))),
+                Sent::Refused(reason) => {
                     self.note_obstacle(request, &about(&reason));
                     return Err(Obstacle::Lasting(Reply::error(format!("ERR {}", about(&reason)))));
                 }
             };
-            let (outcomes, token) = match ForwardAnswer::decode(&answer) {
-                Ok(ForwardAnswer::NeedsBodies) => continue,
-                Ok(ForwardAnswer::Unrecordable) => return Ok(Exchanged::Unrecordable),
-                Ok(ForwardAnswer::Executed { outcomes, token })
-                    if outcomes.len() == request.steps.len() =>
-                {
-                    (outcomes, token)
-                }
-                _ => return Ok(self.unanswered(request, &about("its answer cannot be read"))),
-            };
-            let memory = self.routes.reply_memory();
-            memory.iter().for_each(|memory| _ = memory.cover_reads(answer.len()));
-            let cause = about(if let Some(token) = token {
-                if assignment.arrivals.wait(&self.routes, &token, time_left(request)).await {
-                    return Ok(Exchanged::Outcomes(outcomes));
-                }
-                "its writes did not arrive in this cluster in time"
-            } else {
-                "one of its groups is closed or has no leader"
-            });
+            if outcomes.len() != request.steps.len() {
+                return Ok(self.unanswered(request, &about("its answer cannot be read")));
+            }
+            let Some(cause) = missing.map(about) else { return Ok(Exchanged::Outcomes(outcomes)) };
             self.note_obstacle(request, &cause);
             let unread = |(step, outcome)| unreadable(request, step, outcome, &cause);
             return Ok(Exchanged::Outcomes(
@@ -165,42 +165,10 @@ impl Router {
         let Some((home, _)) = known.filter(|(home, _)| home.cluster == cluster) else {
             return false;
         };
-        let relayed = self.relay(&map, home.cluster, empty_request(namespace, home).encode()).await;
-        let Relayed::Answered(answer) = relayed else { return false };
-        let Ok(ForwardAnswer::Executed { token: Some(token), .. }) = ForwardAnswer::decode(&answer)
-        else {
-            return false;
-        };
-        let assignment = self.routes.forwarding.assignments.get(&map, namespace.id, home);
-        assignment.arrivals.wait(&self.routes, &token, RELAY_TIME_MAX).await
-    }
-
-    /// Asks the syncers in turn, the live ones first, until one has sent the request.
-    async fn relay(&self, map: &ClusterMap, peer: ClusterId, body: Bytes) -> Relayed {
-        if body.len() > RELAYED_BYTES_MAX {
-            return Relayed::Refused(format!("a request may have {RELAYED_BYTES_MAX} bytes"));
-        }
-        let bytes = body.len().clamp(REQUEST_BYTES_MIN, IN_FLIGHT_BYTES_MAX) as u32;
-        let turn = self.routes.forwarding.in_flight.0.acquire_many(bytes);
-        let Ok(_permits) = timeout(TURN_WAIT_MAX, turn).await else {
-            return Relayed::Unavailable("this node has too many requests in flight".into());
-        };
-        let payload = RelayRequest { peer, body }.encode();
-        let mut syncers = Vec::from_iter(&map.syncers);
-        syncers.shuffle(&mut rand::rng());
-        syncers.sort_by_key(|syncer| !syncer.alive);
-        let mut failure = None;
-        for syncer in syncers {
-            let Some(client) = self.routes.client(Role::Syncer, &syncer.name) else { continue };
-            let call = client.call(Class::Forward, kinds::RELAY, payload.clone(), RELAY_TIME_MAX);
-            match call.await.map(|answer| Relayed::decode(&answer)) {
-                Ok(Ok(Relayed::Unavailable(reason))) => failure = failure.or(Some(reason)),
-                Ok(Ok(relayed)) => return relayed,
-                Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => {}
-                _ => return Relayed::Unknown(format!("syncer {} did not answer", syncer.name)),
-            }
-        }
-        Relayed::Unavailable(failure.unwrap_or_else(|| "no syncer of this cluster answers".into()))
+        let route = self.route(&map, namespace, home);
+        let patience = Patience { began: Instant::now(), deadline: None };
+        let sent = self.send_alone(&route, empty_request(namespace, home), (patience, true)).await;
+        matches!(sent, Sent::Answered(ForwardAnswer::Executed { .. }, None))
     }
 
     /// The outcomes of a request that the home may have executed.
@@ -217,10 +185,6 @@ impl Router {
 fn empty_request(namespace: &NamespaceInfo, home: Home) -> ForwardRequest {
     let (namespace, steps) = (namespace.spec.name.clone(), Vec::new());
     ForwardRequest { namespace, home, is_resp3: false, deleter: None, steps, reply_id: None }
-}
-
-fn time_left(request: &HomeRequest) -> Duration {
-    request.deadline.map_or(RELAY_TIME_MAX, |it| it.end.saturating_duration_since(Instant::now()))
 }
 
 fn with_bodies(steps: &[Step], bodies: Bodies) -> Vec<Step> {
@@ -260,7 +224,7 @@ fn lost(request: &HomeRequest, step: &Step, cause: &str) -> StepOutcome {
             "UNKNOWN outcome: {cause}; this command may have been applied or may yet be: WATCH and \
              read its key before you retry it"
         )))
-    } else if request.steps.len() == 1 {
+    } else if request.steps.len() == 1 || request.is_read {
         StepOutcome::Resend(not_applied(cause))
     } else {
         // A second attempt could see the writes that followed it.
@@ -300,6 +264,7 @@ mod tests {
                 limits: BatchLimits::of_writes(usize::MAX, None),
                 deadline: None,
                 is_blocking: command(line).may_block(),
+                is_read: false,
                 watched_home: None,
                 deleter: None,
                 stop: None,

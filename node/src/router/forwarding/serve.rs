@@ -1,14 +1,17 @@
-//! The home's side: checks a request of another cluster, executes it, and adds a token.
+//! The home's side: checks a frame of another cluster, executes it, and adds marks.
 //!
 //! The sender has checked its client's rights, and a script carries them. The home trusts that as
 //! it trusts the sender's log.
 
+use super::assignment::Assignment;
 use super::execute::Client;
 use super::scope;
 use crate::router::Router;
 use crate::server::discovery::Writability;
 use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unknown_outcome};
+use flotilla_group::messages::forward_frame::{Frame, FrameAnswer, Framing, HOLD_MAX};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
+use flotilla_group::messages::marks::BacklogRequest;
 use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_group::replica::provisional::Release;
 use flotilla_protocol::resp::{Protocol, Reply};
@@ -16,76 +19,124 @@ use flotilla_topology::api::{ClusterMap, NamespaceInfo};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::DiskLevel;
+use futures::future::join_all;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Once the replies to a batch take this much, its other commands are left for the next request.
 const BATCH_REPLY_BYTES_MAX: usize = 32 << 20;
-/// The replies in one answer. The rest is for the token, and for errors in place of replies.
+/// The replies in one answer. The rest is for the marks, and for errors in place of replies.
 const ANSWER_BYTES_MAX: usize = RELAYED_BYTES_MAX - (2 << 20);
 
 impl Router {
-    /// Answers a request that a syncer has delivered.
+    /// Answers a frame that a syncer has delivered.
     pub(crate) async fn serve_forwarded(self: Arc<Self>, relayed: RelayRequest) -> Relayed {
-        let served = match ForwardRequest::decode(&relayed.body) {
-            Ok(request) => self.execute_for(relayed.peer, request).await,
+        let framing = Framing::of(&relayed.body);
+        let served = match framing.decode(&relayed.body) {
+            Ok(frame) => self.execute_frame(relayed.peer, frame).await,
             Err(error) => Err(Relayed::Refused(format!("it cannot read the request: {error}"))),
         };
-        served.map_or_else(|refusal| refusal, |answer| Relayed::Answered(answer.encode()))
+        served.map_or_else(|refusal| refusal, |it| Relayed::Answered(framing.encode_answer(it)))
     }
 
-    async fn execute_for(
+    async fn execute_frame(
         self: &Arc<Self>,
         peer: ClusterId,
-        mut request: ForwardRequest,
-    ) -> Result<ForwardAnswer, Relayed> {
+        frame: Frame,
+    ) -> Result<FrameAnswer, Relayed> {
         let routes = &*self.routes;
         let map = routes.map().ok_or_else(|| unavailable("its nodes are starting"))?;
-        let info = self.open_namespace(&map, peer, &request)?;
-        let assignment = routes.forwarding.assignments.get(&map, info.id, request.home);
-        if !assignment.is_followed_by(peer, (routes, &map), info) {
-            return Err(unavailable("its writes do not reach this cluster"));
+        let first = checked_first(&frame)?;
+        let info = self.open_namespace(&map, peer, first)?;
+        let assignment = routes.forwarding.assignments.get(&map, info.id, first.home);
+        let mut namespaces = BTreeSet::from([info.id]);
+        for request in &frame.requests {
+            let scope = scope::namespaces_for_peer(&map, info.id, &request.steps);
+            namespaces.extend(scope.into_iter().flatten());
         }
-        // The syncer then asks another node. If the voters are full too, the client gets that error.
-        if self.is_disk_full() && routes.policy(&map, info.id).voters_disk < DiskLevel::BelowReserve
-        {
-            return Err(unavailable("the disk of one of its nodes is nearly full"));
+        let namespaces = Vec::from_iter(namespaces);
+        let hold = frame.hold_ms.map(|ms| Duration::from_millis(ms).min(HOLD_MAX));
+        let marks = |within| assignment.rounds.marks(routes, (&namespaces, &frame.arrived), within);
+        if let Some(hold) = hold {
+            self.check_delivery(&map, (info, &assignment), peer)?;
+            if assignment.rounds.has_failed() {
+                // The client may be gone after this wait, so the sender decides whether to go on.
+                marks(hold).await;
+                return Err(unavailable("one of its groups has no leader"));
+            }
+            let backlog = BacklogRequest { peer, namespace: info.id };
+            let is_probe = first.steps.is_empty();
+            if !is_probe && !assignment.backlogs.is_within(hold, (routes, &map), backlog).await {
+                return Err(unavailable("its link to this cluster lags"));
+            }
         }
-        let scope = scope::namespaces_for_peer(&map, info.id, &request.steps);
-        let namespaces = scope.clone().unwrap_or_else(|_| vec![info.id]);
-        let rounds = &assignment.rounds;
-        if rounds.has_failed() {
-            // The client may be gone after this wait, so the sender decides whether to go on.
-            rounds.token(routes, &namespaces).await;
-            return Err(unavailable("one of its groups has no leader"));
-        }
-        let commands = Vec::from_iter(request.steps.iter_mut().flat_map(Step::commands_mut));
-        if !self.restore_bodies(commands).await {
-            return Ok(ForwardAnswer::NeedsBodies);
-        }
-        let (outcomes, release) = match scope {
-            Ok(_) => match self.execute_checked(&map, info, peer, &request).await {
-                Some(executed) => executed,
-                None => return Ok(ForwardAnswer::Unrecordable),
-            },
-            Err(refusal) => (vec![StepOutcome::Final(refusal); request.steps.len()], None),
+        let is_shared = frame.requests.len() > 1;
+        let execute = |request| self.execute_request(&map, info, (peer, is_shared), request);
+        let each = Vec::from_iter(frame.requests.into_iter().map(execute));
+        let (mut answers, releases): (Vec<_>, Vec<_>) = join_all(each).await.into_iter().unzip();
+        let marks = match hold.filter(|_| answers.iter().any(needs_marks)) {
+            Some(hold) => marks(hold).await,
+            None => None,
         };
-        let limits = BatchLimits::of_writes(usize::MAX, routes.reply_memory());
-        let mut outcomes = fit(&request.steps, outcomes, &limits);
-        let done = request.steps.iter().zip(&outcomes).filter(|(_, it)| !it.is_resend());
-        routes.forwarding.stats.accept(done.filter(|(step, _)| step.writes()).count() as u64);
-        let token = match !outcomes.is_empty() && outcomes.iter().all(StepOutcome::is_resend) {
-            true => None,
-            false => rounds.token(routes, &namespaces).await,
-        };
-        if let Some(release) = release {
-            if token.is_some() {
+        for (answer, release) in answers.iter_mut().zip(releases) {
+            let (ForwardAnswer::Executed { outcomes, .. }, Some(release)) = (answer, release)
+            else {
+                continue;
+            };
+            if marks.is_some() {
                 // The leader keeps the outcome until it is asked for.
                 routes.workers.spawn(async move { _ = release.await });
             } else if release.await {
                 outcomes[0] = StepOutcome::Final(outcomes[0].reply().clone());
             }
         }
-        Ok(ForwardAnswer::Executed { outcomes, token })
+        Ok(FrameAnswer { answers, marks })
+    }
+
+    /// Refuses writes that this node could not make, or that would not reach the peer.
+    fn check_delivery(
+        &self,
+        map: &ClusterMap,
+        (info, assignment): (&NamespaceInfo, &Assignment),
+        peer: ClusterId,
+    ) -> Result<(), Relayed> {
+        let routes = &*self.routes;
+        if !assignment.is_followed_by(peer, (routes, map), info) {
+            return Err(unavailable("its writes do not reach this cluster"));
+        }
+        // The syncer then asks another node. If the voters are full too, the client gets that error.
+        if self.is_disk_full() && routes.policy(map, info.id).voters_disk < DiskLevel::BelowReserve
+        {
+            return Err(unavailable("the disk of one of its nodes is nearly full"));
+        }
+        Ok(())
+    }
+
+    /// Also returns the release of a write that is still unconfirmed.
+    async fn execute_request(
+        self: &Arc<Self>,
+        map: &ClusterMap,
+        info: &NamespaceInfo,
+        sender: (ClusterId, bool),
+        mut request: ForwardRequest,
+    ) -> (ForwardAnswer, Option<Release>) {
+        let commands = Vec::from_iter(request.steps.iter_mut().flat_map(Step::commands_mut));
+        if !self.restore_bodies(commands).await {
+            return (ForwardAnswer::NeedsBodies, None);
+        }
+        let (outcomes, release) = match scope::namespaces_for_peer(map, info.id, &request.steps) {
+            Ok(_) => match self.execute_checked(map, info, sender, &request).await {
+                Some(executed) => executed,
+                None => return (ForwardAnswer::Unrecordable, None),
+            },
+            Err(refusal) => (vec![StepOutcome::Final(refusal); request.steps.len()], None),
+        };
+        let limits = BatchLimits::of_writes(usize::MAX, self.routes.reply_memory());
+        let outcomes = fit(&request.steps, outcomes, &limits);
+        let done = request.steps.iter().zip(&outcomes).filter(|(_, it)| !it.is_resend());
+        self.routes.forwarding.stats.accept(done.filter(|(step, _)| step.writes()).count() as u64);
+        (ForwardAnswer::Executed { outcomes, token: None }, release)
     }
 
     /// The request's namespace, if this cluster is its open home and counts the sender.
@@ -115,7 +166,7 @@ impl Router {
         self: &Arc<Self>,
         map: &ClusterMap,
         namespace: &NamespaceInfo,
-        peer: ClusterId,
+        (peer, is_shared): (ClusterId, bool),
         request: &ForwardRequest,
     ) -> Option<(Vec<StepOutcome>, Option<Release>)> {
         let session = SessionView {
@@ -132,13 +183,29 @@ impl Router {
                 Box::pin(self.clone().send_deletion_notes(session, command, deleter.clone())).await;
             }
         }
-        let client = Client { session, deadline: None, presence: None };
+        let client = Client { session, deadline: None, presence: None, is_shared };
         if request.reply_id.is_none() {
             return Some((self.execute_steps(map, &client, &request.steps).await, None));
         }
         let (outcome, release) = self.execute_recorded(map, &client, peer, request).await?;
         Some((vec![outcome], release))
     }
+}
+
+/// The first request of a frame that keeps the rules.
+fn checked_first(frame: &Frame) -> Result<&ForwardRequest, Relayed> {
+    let first = frame.requests.first().filter(|first| {
+        frame.requests.iter().all(|it| {
+            (&it.namespace, it.home) == (&first.namespace, first.home)
+                && (frame.hold_ms.is_some() || !it.steps.iter().any(Step::writes))
+        })
+    });
+    first.ok_or_else(|| Relayed::Refused("it cannot accept these requests in one frame".into()))
+}
+
+fn needs_marks(answer: &ForwardAnswer) -> bool {
+    let ForwardAnswer::Executed { outcomes, .. } = answer else { return false };
+    outcomes.is_empty() || !outcomes.iter().all(StepOutcome::is_resend)
 }
 
 /// Replaces the replies for which the answer or the node's memory has no space.

@@ -58,6 +58,13 @@ impl Stats {
         self.0.lock().note_obstacle(namespace, reason, Instant::now());
     }
 
+    /// Notes that the port has written a synced namespace locally, although others have a home.
+    pub(crate) fn note_homeless(&self, namespace: NamespaceId) {
+        let (mut observed, now) = (self.0.lock(), Instant::now());
+        observed.last_used = Some(now);
+        observed.homeless.insert(namespace, now);
+    }
+
     /// Counts writes that another cluster has forwarded to this node.
     pub(crate) fn accept(&self, writes: u64) {
         metrics::counter!("flotilla_forwarding_accepted_total").increment(writes);
@@ -74,6 +81,8 @@ struct Observed {
     last_used: Option<Instant>,
     interval: Interval,
     outages: BTreeMap<NamespaceId, Outage>,
+    /// When each namespace without a home was last written.
+    homeless: BTreeMap<NamespaceId, Instant>,
 }
 
 /// The requests since the last sample.
@@ -130,6 +139,7 @@ impl Observed {
     fn sample(&mut self, elapsed: Duration, now: Instant) -> Option<ForwardingReport> {
         let Interval { done, failed, mut latency_micros } = std::mem::take(&mut self.interval);
         self.outages.retain(|_, outage| now <= outage.last + QUIET);
+        self.homeless.retain(|_, at| now <= *at + IN_USE);
         if self.last_used.is_none_or(|at| now > at + IN_USE) {
             return None;
         }
@@ -145,6 +155,7 @@ impl Observed {
         (report.done_per_second, report.failed_per_second) = (rate(done), rate(failed));
         (report.p50_micros, report.p99_micros) = (percentile(50), percentile(99));
         report.faults = faults.take(FAULTS_MAX).collect();
+        report.homeless = self.homeless.keys().copied().take(FAULTS_MAX).collect();
         Some(report)
     }
 }

@@ -3,11 +3,16 @@
 //! All commands of a sub-batch from its first write to its last are one request, so a pipeline
 //! takes one round trip. The reads before and after them are local. A transaction joins the
 //! sub-batch unless the connection has to act on its result.
+//!
+//! Reads go to the home too while this cluster has no whole copy. So do those of a connection that
+//! watches a key with an expiry: by this cluster's clock, a lock that the home holds may be gone.
 
 use super::{Batch, Slot};
 use crate::server::backend::SessionView;
 use crate::server::batch_limits::{BatchLimits, Executed};
-use crate::server::forwarding::{HomeReplies, HomeRequest, is_message, needs_home, watches_in};
+use crate::server::forwarding::{
+    HomeReplies, HomeRequest, ReadSource, is_message, is_portable_read, needs_home, watches_in,
+};
 use crate::server::socket::End;
 use crate::server::transaction::{Closed, FOREIGN_GROUP};
 use bytes::Bytes;
@@ -25,6 +30,12 @@ pub(super) struct Outgoing {
     transactions: Vec<Closed>,
     /// See [`HomeRequest::deleter`].
     pub(super) deleter: Option<String>,
+}
+
+impl Outgoing {
+    pub(super) fn discard_transactions(&mut self) {
+        self.transactions.clear();
+    }
 }
 
 /// How many of the first commands are executed together, given the limit for local ones.
@@ -45,17 +56,110 @@ pub(super) fn is_for_home(transaction: &Transaction) -> bool {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
-    /// Executes a part of the sub-batch that begins with a write. Its messages are published last,
-    /// when the writes before them can be read here.
-    pub(super) async fn forward_commands(&mut self, commands: Vec<Command>) -> Executed {
-        let mut transactions = std::mem::take(&mut self.outgoing.transactions);
-        let view = match self.session.view() {
-            Ok(view) => view,
-            Err(reply) => {
-                let replies = vec![reply; commands.len()];
-                return Executed { replies, postponed: Vec::new(), commands };
-            }
+    /// Executes a part of the sub-batch that begins with a write. The reads between writes that
+    /// were refused are answered as any others.
+    pub(super) async fn forward_writes(
+        &mut self,
+        view: SessionView,
+        commands: Vec<Command>,
+    ) -> Executed {
+        self.note_write();
+        let (mut executed, mut left) = self.forward_commands(view, commands, false).await;
+        left.retain(|at| !needs_home(&executed.commands[*at]));
+        if !left.is_empty() && self.end.is_none() {
+            let reads = left.iter().map(|at| executed.commands[*at].clone()).collect();
+            let answered = self.read_from_source(view, reads).await.replies;
+            left.into_iter().zip(answered).for_each(|(at, reply)| executed.replies[at] = reply);
+        }
+        executed
+    }
+
+    /// Whether [`Batch::goes_home`] is known to say no.
+    #[inline]
+    pub(super) fn reads_locally(&self, view: SessionView) -> bool {
+        !self.session.transaction.watches_an_expiry()
+            && self.session.shared.forwarder().reads_locally(view.namespace)
+    }
+
+    /// Whether reads go to the home, or the reply to each. `are_portable` says that they can.
+    async fn goes_home(&mut self, view: SessionView, are_portable: bool) -> Result<bool, Reply> {
+        let forwarder = self.session.shared.forwarder().clone();
+        let source = match forwarder.reads_locally(view.namespace) {
+            true => ReadSource::Local,
+            false => forwarder.read_source(view.namespace).await,
         };
+        match source {
+            ReadSource::Local => Ok(are_portable
+                && self.session.transaction.watches_an_expiry()
+                && forwarder.may_read_at_home(view.namespace)),
+            // Invalidations come from the local copy.
+            ReadSource::Home(_) if are_portable && self.session.pushes.is_none() => Ok(true),
+            ReadSource::Home(refusal) | ReadSource::Nowhere(refusal) => {
+                self.session.refused_read = Some(Box::new((self.started, refusal.clone())));
+                Err(refusal)
+            }
+        }
+    }
+
+    /// The reply to writes that follow a refused read. They must not wait and then succeed: after
+    /// `-LOADING`, redis-py sends the whole pipeline again.
+    async fn refusal_of_writes(&mut self, view: SessionView) -> Option<Reply> {
+        match self.session.refused_read.take()? {
+            refused if refused.0 == self.started => {
+                Some(self.session.refused_read.insert(refused).1.clone())
+            }
+            _ => self.goes_home(view, false).await.err(),
+        }
+    }
+
+    /// Executes commands that do not write, wherever the namespace is read.
+    pub(super) async fn read_from_source(
+        &mut self,
+        view: SessionView,
+        commands: Vec<Command>,
+    ) -> Executed {
+        let are_portable = commands.iter().all(|it| is_portable_read(it) || is_message(it));
+        let goes_home = match commands.iter().all(is_message) {
+            true => Ok(false),
+            false => self.goes_home(view, are_portable).await,
+        };
+        match goes_home {
+            Ok(true) => self.forward_commands(view, commands, true).await.0,
+            Ok(false) => self.execute_here(view, commands).await,
+            Err(refusal) => {
+                Executed { replies: vec![refusal; commands.len()], postponed: Vec::new(), commands }
+            }
+        }
+    }
+
+    /// The reply to a transaction that does not write, unless this cluster can give it.
+    pub(super) async fn transact_elsewhere(
+        &mut self,
+        view: SessionView,
+        transaction: &Transaction,
+    ) -> Option<Reply> {
+        let are_portable =
+            transaction.watches.is_empty() && transaction.commands().all(is_portable_read);
+        match self.goes_home(view, are_portable).await {
+            Ok(false) => None,
+            Ok(true) => {
+                let steps = vec![Step::Transaction(Box::new(transaction.clone()))];
+                self.forward(view, steps, true).await.replies.pop()
+            }
+            Err(refusal) => Some(refusal),
+        }
+    }
+
+    /// Sends commands to the home, and also returns the positions of those that it did not execute.
+    /// Messages are published last, when the writes before them can be read here.
+    async fn forward_commands(
+        &mut self,
+        view: SessionView,
+        commands: Vec<Command>,
+        is_read: bool,
+    ) -> (Executed, Vec<usize>) {
+        let mut transactions =
+            if is_read { Vec::new() } else { std::mem::take(&mut self.outgoing.transactions) };
         let (mut steps, mut messages, mut next) = (Vec::new(), Vec::new(), transactions.iter_mut());
         for command in &commands {
             if command.spec.id == Id::Exec {
@@ -67,8 +171,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                 steps.push(Step::Command(command.clone()));
             }
         }
-        self.note_write();
-        let mut from_home = self.forward(view, steps).await.replies.into_iter();
+        let HomeReplies { replies, unapplied, .. } = self.forward(view, steps, is_read).await;
+        let mut from_home = replies.into_iter();
         let mut published = Vec::new().into_iter();
         if !messages.is_empty() {
             let backend = self.session.shared.backend.clone();
@@ -84,7 +188,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             }
         };
         let replies = commands.iter().map(reply_to).collect();
-        Executed { replies, postponed: Vec::new(), commands }
+        let positions = (0..commands.len()).filter(|at| !is_message(&commands[*at])).enumerate();
+        let left = positions.filter(|(step, _)| unapplied.binary_search(step).is_ok());
+        let left = left.map(|(_, at)| at).collect();
+        (Executed { replies, postponed: Vec::new(), commands }, left)
     }
 
     fn exec_reply(&self, closed: Closed, of_group: Vec<Reply>) -> Reply {
@@ -135,7 +242,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         transaction: Transaction,
     ) -> Reply {
         let steps = vec![Step::Transaction(Box::new(transaction))];
-        self.forward(view, steps).await.replies.swap_remove(0)
+        self.forward(view, steps, false).await.replies.swap_remove(0)
     }
 
     /// Watches keys in the home. Local reads then see all that was written before.
@@ -144,28 +251,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         view: SessionView,
         keys: Vec<Bytes>,
     ) -> Result<Vec<Watch>, Reply> {
-        let mut done = self.forward(view, vec![Step::Watch(keys.clone())]).await;
+        let mut done = self.forward(view, vec![Step::Watch(keys.clone())], false).await;
         if !self.session.transaction.has_watches() {
             self.session.watched_home = done.home;
         }
         watches_in(done.replies.swap_remove(0), keys)
     }
 
-    async fn forward(&mut self, session: SessionView, steps: Vec<Step>) -> HomeReplies {
+    async fn forward(
+        &mut self,
+        session: SessionView,
+        steps: Vec<Step>,
+        is_read: bool,
+    ) -> HomeReplies {
+        if !is_read && let Some(refusal) = self.refusal_of_writes(session).await {
+            let (replies, unapplied) = (vec![refusal; steps.len()], (0..steps.len()).collect());
+            self.outgoing.deleter = None;
+            return HomeReplies { replies, home: None, unapplied };
+        }
         let memory = Some(self.socket.replies.clone());
         let mut limits = BatchLimits::of_writes(session.reply_bytes_max, memory);
         limits.presence = Some(self.session.presence.clone());
         let request = HomeRequest {
             session,
             is_blocking: matches!(&steps[..], [Step::Command(only)] if only.may_block()),
+            is_read,
             steps,
             limits,
             deadline: self.deadline(),
             watched_home: self.session.watched_home,
-            deleter: self.outgoing.deleter.take(),
+            deleter: self.outgoing.deleter.take_if(|_| !is_read),
             stop: Some(self.stop.clone()),
         };
-        let executing = self.session.shared.forwarder().execute_at_home(request);
+        let executing = self.session.shared.forwarder().clone().execute_at_home(request);
         let done = self.watching(executing, self.is_single).await;
         if self.session.presence.has_closed() && done.replies.iter().any(Reply::is_try_again) {
             self.end = Some(End::Closing); // the rest of the pipeline would follow a gap

@@ -192,6 +192,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if self.session.is_forwarding() && forwarding::is_for_home(&transaction) {
             return Box::pin(self.forward_transaction(view, transaction)).await;
         }
+        if self.session.is_forwarding()
+            && !self.reads_locally(view)
+            && let Some(reply) = Box::pin(self.transact_elsewhere(view, &transaction)).await
+        {
+            return reply;
+        }
         if view.door == ClientPort::Cluster && transaction.keys().next().is_none() {
             view.door = ClientPort::Plain; // there is no slot to redirect the client by
         }

@@ -3,8 +3,9 @@
 use crate::state::State;
 use crate::state::problems::Problems;
 use flotilla_topology::api::ForwardingReport;
+use flotilla_topology::database::join_names;
 use flotilla_topology::ids::NamespaceId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
     /// The reports of the live nodes whose forwarding port is in use, with their names.
@@ -13,6 +14,21 @@ impl State {
         loads
             .filter_map(|(node, it)| Some((node.clone(), it.forwarding.as_deref()?.clone())))
             .collect()
+    }
+
+    /// A line if forwarding ports write to namespaces that have no home.
+    pub(super) fn forwarding_notices(&self, lines: &mut Vec<String>) {
+        let ids = self.forwarding_reports().into_values().flat_map(|it| it.homeless);
+        let infos = ids.filter(|id| self.map.home_of(*id).is_none());
+        let names = infos.filter_map(|id| Some(self.map.namespace(id)?.spec.name.as_str()));
+        let names = BTreeSet::from_iter(names);
+        if !names.is_empty() {
+            lines.push(format!(
+                "the forwarding port writes `{}` locally, so locks there do not hold across \
+                 regions: assign a home, or set `forwarding_needs_home`",
+                join_names(names)
+            ));
+        }
     }
 
     /// One line for each namespace, with the cause that the first of its nodes reports.
