@@ -12,6 +12,7 @@ pub const EQUALS_MODEL: &str = "equals_model";
 #[non_exhaustive]
 pub enum Exemption {
     /// Every region that was seen to hold the write has lost its data before all were healthy.
+    /// That includes a delete which a restore with `--only-missing` undoes.
     Destroyed,
     /// `cut-off apply` has named the key as skipped, so the file has the write.
     Skipped,

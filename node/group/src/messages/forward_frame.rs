@@ -131,3 +131,41 @@ impl Framing {
         Ok(FrameAnswer { answers: vec![only], marks })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::messages::token::WriteMark;
+    use flotilla_topology::api::Home;
+    use flotilla_topology::ids::{ClusterId, GroupId, Origin};
+    use flotilla_topology::slot::SlotRange;
+    use flotilla_topology::stamp::Hlc;
+
+    #[test]
+    fn a_single_request_and_its_answer_have_the_bytes_of_format_level_five() {
+        let request = ForwardRequest {
+            namespace: "jobs".into(),
+            home: Home { epoch: 1, cluster: ClusterId(1) },
+            is_resp3: false,
+            deleter: None,
+            steps: Vec::new(),
+            reply_id: None,
+        };
+        let frame = Frame { requests: vec![request.clone()], hold_ms: Some(4000), arrived: vec![] };
+        assert_eq!(Framing::Single.encode(&frame), request.encode());
+        for body in [request.encode(), frame.encode()] {
+            assert_eq!(Framing::of(&body).decode(&body), Ok(frame.clone()));
+        }
+
+        let (history, written) = (Hlc(1), Hlc(2));
+        let mark = WriteMark { group: GroupId(1), slots: SlotRange::ALL, history, written };
+        let token =
+            Token { origin: Origin::default(), namespaces: vec![("jobs".into(), vec![mark])] };
+        let executed = |token| ForwardAnswer::Executed { outcomes: Vec::new(), token };
+        let marks = Some(Marks { version: None, changed: Some(token.clone()) });
+        let answer = FrameAnswer { answers: vec![executed(None)], marks };
+        let body = executed(Some(token)).encode();
+        assert_eq!(Framing::Single.encode_answer(answer.clone()), body);
+        assert_eq!(Framing::Single.decode_answer(&body), Ok(answer));
+    }
+}
