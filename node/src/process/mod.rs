@@ -405,6 +405,8 @@ fn new_routing_table(
         threads.workers(),
         Pace::new(config.raft.catch_up_bytes_per_second),
     );
+    // By 0, so that the series exists before any replica has had to catch up.
+    metrics::counter!("flotilla_raft_catch_up_sent_bytes_total").increment(0);
     routes.set_script_time_limit(settings.lua_time_limit());
     routes.forwarding.options.get_or_init(|| crate::router::forwarding::ForwardingOptions {
         needs_home: settings.options.forwarding_needs_home,

@@ -107,6 +107,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     forward();
     prometheus.finds(r#"flotilla_forwarding_seconds_count{cluster="east"} > 0"#);
     prometheus.finds(r#"flotilla_forwarding_accepted_total{cluster="west"} > 0"#);
+    prometheus.finds("flotilla_raft_catch_up_sent_bytes_total");
     let dashboard: Json = serde_json::from_str(&read("monitoring/grafana.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap().iter();
     for panel in panels.filter(|panel| panel["type"] != "row") {
