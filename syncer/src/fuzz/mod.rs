@@ -201,6 +201,13 @@ fn relays() -> Target {
         Message::Relayed(Relayed::Refused("no".into())),
         Message::Relayed(Relayed::Unknown("no".into())),
         Message::Drain,
+        Message::Guest(Hello {
+            oldest: 1,
+            newest: 7,
+            cluster: flotilla_topology::ids::ClusterId(2),
+            incarnation: flotilla_topology::ids::Incarnation(3),
+            layout: 300,
+        }),
     ];
     target("relay message", all)
 }

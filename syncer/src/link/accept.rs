@@ -7,7 +7,7 @@ use super::reassembly::OrderedStream;
 use super::relay::{AnswerWindow, AskedRelay, RELAY_STREAMS, UNREAD};
 use super::stream::{Head, Wire};
 use super::{
-    CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, STREAMS_MAX, peer_of,
+    CONNECTIONS_MAX, CONTROL_PRIORITY, HANDSHAKE_TIMEOUT, LinkError, Purpose, STREAMS_MAX, peer_of,
 };
 use crate::wire::audit::AuditMessage;
 use crate::wire::full_sync::FullSyncMessage;
@@ -163,9 +163,9 @@ async fn serve(
     let _permit = permits.try_acquire().map_err(|_| LinkError::Full)?;
     // The first stream is the control stream. Nothing is accepted before its handshake.
     let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos(connection, &**host, &peer));
-    let (theirs, mut control) = exchanged.await.map_err(LinkError::lost)??;
+    let (theirs, purpose, mut control) = exchanged.await.map_err(LinkError::lost)??;
     let origin = Origin { cluster: peer.cluster, incarnation: theirs.incarnation };
-    tracing::info!(%peer, at = %connection.remote_address(), "accepted a link");
+    tracing::info!(%peer, at = %connection.remote_address(), ?purpose, "accepted a link");
     let mut reported_applied = 0;
     let (window, mut stopping) = (AnswerWindow::default(), None);
     if theirs.newest >= RELAY_VERSION {
@@ -178,12 +178,12 @@ async fn serve(
             message = control.next() => match message? {
                 Message::Ping { sent_ms } => {
                     // A peer that was fenced or removed meanwhile is disconnected at its next ping.
-                    if let Err(reason) = host.admits(peer.cluster) {
+                    if let Err(reason) = admits(&**host, peer.cluster, purpose) {
                         // Close before the streams end, so that the peer sees this reason first.
                         connection.close(1u32.into(), reason.as_bytes());
                         return Err(LinkError::Identity(reason));
                     }
-                    if host.hello().incarnation != ours.incarnation {
+                    if purpose == Purpose::Link && host.hello().incarnation != ours.incarnation {
                         return Err(LinkError::new_incarnation());
                     }
                     let applied = host.mesh_applied();
@@ -215,11 +215,19 @@ async fn serve(
             stream = connection.accept_bi() => {
                 let stream = stream.map_err(LinkError::lost)?;
                 let (from, connection, host) = (peer.clone(), connection.clone(), host.clone());
-                let (version, window) = (theirs.newest, window.clone());
+                let (kind, window) = ((theirs.newest, purpose), window.clone());
                 // In a task of its own: a lost packet of one stream must not hold up the others.
-                tokio::spawn(dispatch(stream, version, window, origin, from, connection, host));
+                tokio::spawn(dispatch(stream, kind, window, origin, from, connection, host));
             }
         }
+    }
+}
+
+/// Every peer may be a guest, also a fenced one.
+fn admits(host: &dyn Host, cluster: ClusterId, purpose: Purpose) -> Result<(), String> {
+    match purpose {
+        Purpose::Guest if host.knows().iter().any(|(peer, _)| *peer == cluster) => Ok(()),
+        _ => host.admits(cluster),
     }
 }
 
@@ -231,12 +239,14 @@ async fn exchange_hellos(
     connection: &Connection,
     host: &dyn Host,
     peer: &Identity,
-) -> Result<(Hello, Wire), LinkError> {
+) -> Result<(Hello, Purpose, Wire), LinkError> {
     let (send, receive) = connection.accept_bi().await.map_err(LinkError::lost)?;
     send.set_priority(CONTROL_PRIORITY).map_err(LinkError::lost)?;
     let mut control = Wire::start(send, receive, |_| {});
-    let Message::Hello(theirs) = control.next().await? else {
-        return Err(LinkError::Protocol("a link must begin with a handshake".into()));
+    let (theirs, purpose) = match control.next().await? {
+        Message::Hello(theirs) => (theirs, Purpose::Link),
+        Message::Guest(theirs) => (theirs, Purpose::Guest),
+        _ => return Err(LinkError::Protocol("a link must begin with a handshake".into())),
     };
     let ours = host.hello();
     if let Err(error) = check_hello(&ours, &theirs, peer.cluster) {
@@ -245,20 +255,20 @@ async fn exchange_hellos(
     }
     let homes = host.homes(peer.cluster).filter(|_| theirs.newest >= HOMES_VERSION);
     homes.into_iter().for_each(|homes| control.send(Message::Homes(homes)));
-    if let Err(reason) = host.admits(peer.cluster) {
+    if let Err(reason) = admits(host, peer.cluster, purpose) {
         control.close_with(Message::Refused { reason: reason.clone() });
         // Closing the connection first would discard both messages.
         let _ = timeout(HANDSHAKE_TIMEOUT / 2, connection.closed()).await;
         return Err(LinkError::Identity(reason));
     }
     control.send(Message::Hello(ours));
-    Ok((theirs, control))
+    Ok((theirs, purpose, control))
 }
 
 /// Dispatches a stream by its first message, which the sender writes when it opens the stream.
 async fn dispatch(
     (send, receive): (SendStream, RecvStream),
-    version: u8,
+    (version, purpose): (u8, Purpose),
     window: AnswerWindow,
     origin: Origin,
     from: Identity,
@@ -270,6 +280,9 @@ async fn dispatch(
     let Ok(Ok(Head { len, kind })) = head else { return stream.stop(UNREAD) };
     if kind == KIND_RELAY {
         return host.relays(AskedRelay { origin, len, send, stream, window });
+    }
+    if purpose == Purpose::Guest {
+        return connection.close(1u32.into(), b"a guest may only forward requests");
     }
     let mut wire = Wire::accept(send, stream, version >= HISTORY_VERSION);
     match wire.next_unless_silent(HANDSHAKE_TIMEOUT).await {

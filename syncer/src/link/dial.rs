@@ -15,8 +15,8 @@ use super::relay::Load;
 use super::served::{KEPT_FOR, Served};
 use super::stream::Wire;
 use super::{
-    CONTROL_PRIORITY, LinkError, PING_INTERVAL, REDIAL_MAX, REDIAL_MIN, dial_timeout, peer_of,
-    ping_timeout, transport,
+    CONTROL_PRIORITY, LinkError, PING_INTERVAL, Purpose, REDIAL_MAX, REDIAL_MIN, dial_timeout,
+    peer_of, ping_timeout, transport,
 };
 use crate::link::lag::ClockOffset;
 use crate::wire::{HOMES_VERSION, Hello, Message, PeerHomes};
@@ -121,7 +121,7 @@ pub struct Dialer {
 
 impl Dialer {
     /// Dials and redials forever, and publishes the connection's state.
-    pub async fn run(self, status: watch::Sender<LinkStatus>) {
+    pub async fn run(self: Arc<Self>, status: watch::Sender<LinkStatus>) {
         let _gauges = Gauges(self.peer.borrow().name.clone());
         let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
         let (mut turn, mut kept_for) = (first_turn(self.tls.identity()), KEPT_FOR);
@@ -132,7 +132,7 @@ impl Dialer {
                 true => &[Source::Listening][..],
                 false => &[Source::Listening, Source::NewPort],
             };
-            let connected = self.connect(&peer, (turn, sources), kept_for).await;
+            let connected = self.connect(&peer, (turn, sources), (Purpose::Link, kept_for)).await;
             unanswered = match connected {
                 Err(LinkError::Lost(_)) => unanswered.saturating_add(1),
                 _ => 0,
@@ -146,7 +146,7 @@ impl Dialer {
                     set_connected(&peer.name, 1.0);
                     let error;
                     (error, kept_for) = tokio::select! {
-                        error = keep(&peer, &link, control, &self.homes) => (error, KEPT_FOR),
+                        error = keep(&peer, &link, control, Some(&self.homes)) => (error, KEPT_FOR),
                         error = self.useless(&link) => (error, link.served.next_kept_for()),
                     };
                     set_connected(&peer.name, 0.0);
@@ -171,6 +171,19 @@ impl Dialer {
         }
     }
 
+    /// Opens a connection that carries only forwarded requests, to the syncer whose `turn` it is.
+    /// It is kept for as long as the returned future is polled, which ends with the cause of its loss.
+    pub async fn visit(
+        &self,
+        turn: usize,
+    ) -> Result<(Arc<Link>, impl Future<Output = LinkError> + use<>), LinkError> {
+        let peer = self.peer.borrow().clone();
+        let path = (turn, &[Source::Listening, Source::NewPort][..]);
+        let (link, control) = self.connect(&peer, path, (Purpose::Guest, KEPT_FOR)).await?;
+        let kept = Arc::clone(&link);
+        Ok((link, async move { keep(&peer, &kept, control, None).await }))
+    }
+
     /// Resolves when groups get no answers through this syncer and the peer has another one.
     async fn useless(&self, link: &Link) -> LinkError {
         loop {
@@ -186,14 +199,14 @@ impl Dialer {
         &self,
         peer: &PeerCluster,
         (turn, sources): (usize, &[Source]),
-        kept_for: Duration,
+        usage: (Purpose, Duration),
     ) -> Result<(Arc<Link>, Wire), LinkError> {
         let none = || LinkError::Lost(format!("cluster {} has no syncer addresses", peer.name));
         let address = peer.syncers.get(turn % peer.syncers.len().max(1)).ok_or_else(none)?;
         let within = dial_timeout(peer.rtt_ms);
         let silent = move |_| LinkError::Lost(format!("no answer within {within:?}"));
         let attempt = |path| async move {
-            timeout(within, self.dial(peer, path, kept_for)).await.map_err(silent)?
+            timeout(within, self.dial(peer, path, usage)).await.map_err(silent)?
         };
         let result = async {
             let addresses = Resolver::system().resolve(address).await.map_err(LinkError::lost)?;
@@ -210,7 +223,7 @@ impl Dialer {
         &self,
         peer: &PeerCluster,
         (source, address): (Source, SocketAddr),
-        kept_for: Duration,
+        (purpose, kept_for): (Purpose, Duration),
     ) -> Result<(Arc<Link>, Wire), LinkError> {
         let meter = Arc::<Meter>::default();
         let config = transport::client_config(&self.tls, peer.rtt_ms, Arc::clone(&meter))?;
@@ -218,7 +231,7 @@ impl Dialer {
         let connecting =
             endpoint.connect_with(config, address, "flotilla").map_err(LinkError::lost)?;
         let connection = connecting.await.map_err(LinkError::handshake)?;
-        let result = self.exchange_hellos(peer, &connection).await.map_err(|error| {
+        let result = self.exchange_hellos(peer, &connection, purpose).await.map_err(|error| {
             // The stream error has no cause; the connection has the peer's close reason.
             connection.close_reason().map_or(error, LinkError::handshake)
         });
@@ -253,6 +266,7 @@ impl Dialer {
         &self,
         peer: &PeerCluster,
         connection: &Connection,
+        purpose: Purpose,
     ) -> Result<(Wire, Hello), LinkError> {
         let who = peer_of(connection)?;
         if who.cluster != peer.id {
@@ -265,7 +279,10 @@ impl Dialer {
         let mut control = Wire::start(send, receive, |_| {});
         let ours = (self.hello)();
         let take_homes = (self.homes)();
-        control.send(Message::Hello(ours.clone()));
+        control.send(match purpose {
+            Purpose::Link => Message::Hello(ours.clone()),
+            Purpose::Guest => Message::Guest(ours.clone()),
+        });
         let mut answer = control.next().await?;
         if let Message::Homes(homes) = answer {
             take_homes(homes);
@@ -311,12 +328,12 @@ fn set_connected(peer: &str, up: f64) {
     metrics::gauge!("flotilla_link_connected", "peer" => peer.to_owned()).set(up);
 }
 
-/// Pings until the connection is lost, and returns the cause.
+/// Pings until the connection is lost, and returns the cause. A guest has no listener, and no gauges.
 async fn keep(
     peer: &PeerCluster,
     link: &Link,
     mut control: Wire,
-    homes: &HomesListener,
+    homes: Option<&HomesListener>,
 ) -> LinkError {
     let (mut take_homes, mut asked) = (None, Instant::now());
     let mut ticks = interval(PING_INTERVAL);
@@ -353,6 +370,7 @@ async fn keep(
                     unanswered += 1;
                     control.send(Message::Ping { sent_ms: clock::wall_ms() });
                 }
+                let Some(homes) = homes else { continue };
                 let is_due = take_homes.is_none() && asked.elapsed() >= HOMES_INTERVAL;
                 if is_due && link.version >= HOMES_VERSION {
                     (take_homes, asked) = (Some(homes()), Instant::now());

@@ -98,6 +98,15 @@ pub enum LinkError {
     Protocol(String),
 }
 
+/// What a connection carries.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// Everything.
+    Link,
+    /// Only forwarded requests, which the nodes judge. It outlasts fences and incarnations.
+    Guest,
+}
+
 impl LinkError {
     fn lost(error: impl std::fmt::Display) -> LinkError {
         LinkError::Lost(error.to_string())

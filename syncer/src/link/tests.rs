@@ -242,7 +242,7 @@ fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkSt
         peer: watch::channel(peer).1,
     };
     let (status, link) = watch::channel(LinkStatus::Down(String::new()));
-    tokio::spawn(dialer.run(status));
+    tokio::spawn(Arc::new(dialer).run(status));
     link
 }
 

@@ -7,6 +7,7 @@
 mod applied_mesh;
 pub(crate) mod assignment;
 pub mod config;
+mod guests;
 mod homes;
 mod host;
 mod marks;
@@ -354,6 +355,7 @@ impl Shared {
             let (endpoint, tls) = (self.endpoint.clone(), self.tls.clone());
             let homes = homes::listener(self.leaders.clone(), peer.borrow().id);
             let homes = self.peer_reports.record(peer.borrow().id, homes);
+            let homes = self.relay.guests.listen(peer.borrow().id, homes);
             let limiter = self.limiter(&peer.borrow().name);
             Dialer { endpoint, tls, hello: Box::new(hello), homes, limiter, peer }
         });

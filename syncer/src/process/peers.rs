@@ -44,13 +44,14 @@ struct KeptPeer {
     number: u64,
     record: watch::Sender<PeerCluster>,
     link: watch::Receiver<Connection>,
-    dialer: AbortHandle,
+    dialer: Arc<Dialer>,
+    dialing: AbortHandle,
     permits: FullSyncPermits,
 }
 
 impl Drop for KeptPeer {
     fn drop(&mut self) {
-        self.dialer.abort();
+        self.dialing.abort();
     }
 }
 
@@ -78,10 +79,11 @@ impl Peers {
             }
             let (record, record_watch) = watch::channel(peer.clone());
             let (status, link) = watch::channel(Connection::Down("not dialed yet".into()));
-            let dialer = tokio::spawn(dialer(record_watch).run(status)).abort_handle();
+            let dialer = Arc::new(dialer(record_watch));
+            let dialing = tokio::spawn(Arc::clone(&dialer).run(status)).abort_handle();
             kept.numbers += 1;
             let number = kept.numbers;
-            let kept_peer = KeptPeer { number, record, link, dialer, permits: permits() };
+            let kept_peer = KeptPeer { number, record, link, dialer, dialing, permits: permits() };
             kept.peers.insert(peer.id, kept_peer);
         }
         let set: PeerSet = kept.peers.iter().map(|(id, peer)| (*id, peer.number)).collect();
@@ -105,6 +107,11 @@ impl Peers {
     /// The state of the connection to a cluster, if it is a peer.
     pub fn link(&self, id: ClusterId) -> Option<Connection> {
         self.kept.lock().peers.get(&id).map(|peer| peer.link.borrow().clone())
+    }
+
+    /// The dialer of a cluster, if it is a peer.
+    pub fn dialer(&self, id: ClusterId) -> Option<Arc<Dialer>> {
+        self.kept.lock().peers.get(&id).map(|peer| Arc::clone(&peer.dialer))
     }
 
     /// Whether a returning peer is connected.

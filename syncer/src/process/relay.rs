@@ -6,6 +6,7 @@ use crate::link::dial::LinkStatus as Connection;
 use crate::link::relay::{self, AskedRelay, Load};
 use crate::local::executors::Executors;
 use crate::local::leaders::MapWatch;
+use crate::process::guests::Guests;
 use crate::process::peers::Peers;
 use bytes::Bytes;
 use flotilla_client::leader::NodeClients;
@@ -25,6 +26,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 pub(super) struct Relay {
     map: MapWatch,
     peers: Arc<Peers>,
+    pub guests: Guests,
     executors: Executors,
     incoming: Load,
     /// Outgoing requests and incoming links each hold a receiver until they are done.
@@ -35,8 +37,8 @@ pub(super) struct Relay {
 
 impl Relay {
     pub fn new(map: MapWatch, peers: Arc<Peers>, nodes: NodeClients) -> Relay {
-        let (incoming, stopping, is_used) = Default::default();
-        Relay { map, peers, executors: Executors::new(nodes), incoming, stopping, is_used }
+        let (guests, incoming, stopping, is_used) = Default::default();
+        Relay { map, peers, guests, executors: Executors::new(nodes), incoming, stopping, is_used }
     }
 
     /// Watches whether the syncer is stopping. [`Relay::drain`] waits until it is dropped.
@@ -62,7 +64,12 @@ impl Relay {
         }
         match self.peers.link(request.peer) {
             Some(Connection::Up(link)) => relay::ask(&link, request.body).await,
-            Some(Connection::Down(why)) => Relayed::Unavailable(format!("its link is down: {why}")),
+            Some(Connection::Down(why)) => {
+                match self.guests.link(&self.peers, request.peer).await {
+                    Some(link) => relay::ask(&link, request.body).await,
+                    None => Relayed::Unavailable(format!("its link is down: {why}")),
+                }
+            }
             None => Relayed::Unavailable("the local syncer does not know it yet".into()),
         }
     }
@@ -91,10 +98,10 @@ impl Relay {
 }
 
 /// Why a sender is turned away, if it is. `dialed` is its incarnation on our own link to it.
+/// Only the nodes know whether a fenced one is expected to return.
 fn obstacle(map: &ClusterMap, sender: Origin, dialed: Option<Incarnation>) -> Option<&'static str> {
     match map.peer(sender.cluster) {
         None => Some("it has no link to this cluster"),
-        Some(peer) if !peer.counts() => Some("it has fenced this cluster"),
         Some(_) if dialed > Some(sender.incarnation) => {
             Some("it knows a later incarnation of this cluster")
         }
@@ -105,11 +112,11 @@ fn obstacle(map: &ClusterMap, sender: Origin, dialed: Option<Incarnation>) -> Op
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flotilla_topology::api::{PeerCluster, Standing};
+    use flotilla_topology::api::PeerCluster;
     use flotilla_topology::ids::ClusterId;
 
     #[test]
-    fn unknown_fenced_and_superseded_senders_are_turned_away() {
+    fn unknown_and_superseded_senders_are_turned_away() {
         let sender = Origin { cluster: ClusterId(1), incarnation: Incarnation(2) };
         let mut map = ClusterMap::new(ClusterId(2), "west");
         assert!(obstacle(&map, sender, None).is_some());
@@ -117,7 +124,5 @@ mod tests {
         let admitted = [None, Some(1), Some(2), Some(3)]
             .map(|dialed| obstacle(&map, sender, dialed.map(Incarnation)).is_none());
         assert_eq!(admitted, [true, true, true, false]);
-        map.peers[0].standing = Standing::Fenced;
-        assert!(obstacle(&map, sender, None).is_some());
     }
 }

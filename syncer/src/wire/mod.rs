@@ -11,7 +11,7 @@
 //! 4 adds the format level, which each answer to a ping carries, a namespace's colocation and
 //! routing, and the mesh version that all groups have applied. Version 5 adds the homes, with the
 //! live nodes for discovery, dependencies, and single keys in a rejoin. Version 6 adds forwarded
-//! requests, and version 7 the age of a clock. The body of a batch is compressed with zstd if that
+//! requests, and version 7 the age of a clock and guest connections. The body of a batch is compressed with zstd if that
 //! saves a tenth.
 //!
 //! The stream of a colocated namespace says so when it opens, for the log and for a full sync. The
@@ -70,6 +70,8 @@ pub const SUCCESSION_VERSION: u8 = 6;
 pub const RELAY_VERSION: u8 = 6;
 /// The version that added [`Message::Clock`].
 pub const CLOCK_VERSION: u8 = 7;
+/// The version that added [`Message::Guest`].
+const GUEST_VERSION: u8 = 7;
 /// The most namespaces in [`Message::Homes`]: more than a cluster can have.
 const HOMES_MAX: usize = 1 << 16;
 /// The uncompressed effect bytes of one batch, unless a single entry is larger: enough to fill a
@@ -206,6 +208,8 @@ wire! { struct PeerHomes {
 pub enum Message {
     /// The handshake: the first message on the control stream.
     Hello(Hello),
+    /// In place of `Hello`, for a connection that carries only `Relay`. A fenced cluster may open it.
+    Guest(Hello),
     /// Checks liveness and requests the peer's clock. Control stream.
     Ping {
         /// The sender's wall clock.
@@ -366,6 +370,7 @@ wire! { enum Message, "a message kind that this release knows" {
     29 => Relayed(outcome),
     30 => Drain,
     31 => Clock { wall_ms: varint, age_ms: varint },
+    32 => Guest(hello),
 } irregular {
     KIND_PONG => Pong { sent_ms, wall_ms, knows, mesh, level } with(put_pong, take_pong),
 }}
@@ -406,6 +411,7 @@ impl Message {
             ) => CHANGES_VERSION,
             Message::Relay(_) | Message::Relayed(_) | Message::Drain => RELAY_VERSION,
             Message::Clock { .. } => CLOCK_VERSION,
+            Message::Guest(_) => GUEST_VERSION,
             _ => 1,
         };
         frame(version, |out| self.put(out))

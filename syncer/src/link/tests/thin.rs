@@ -182,7 +182,7 @@ fn dial_from(
         peer: watch::channel(PeerCluster { rtt_ms: Some(60.0), ..peer }).1,
     };
     let (status, link) = watch::channel(LinkStatus::Down(String::new()));
-    tokio::spawn(dialer.run(status));
+    tokio::spawn(Arc::new(dialer).run(status));
     link
 }
 
