@@ -117,6 +117,9 @@ pub struct Config {
     /// Its writes fail at once when an outage has lasted this long.
     #[serde(default, deserialize_with = "lenient::duration")]
     pub forwarding_wait: Option<Duration>,
+    /// It also writes while its region returns.
+    #[serde(default, deserialize_with = "lenient::flag")]
+    pub forwarding_while_returning: bool,
     /// Whether `listen.cluster_resp` redirects clients to a namespace's home in another cluster.
     #[serde(default, deserialize_with = "lenient::flag")]
     pub cluster_follows_home: bool,
@@ -353,6 +356,7 @@ impl Config {
             forwarding_port: None,
             forwarding_needs_home: false,
             forwarding_wait: None,
+            forwarding_while_returning: false,
             cluster_follows_home: false,
         }
     }
@@ -441,6 +445,7 @@ impl Config {
         settings.options.forwarding_port = self.forwarding_port;
         settings.options.forwarding_needs_home = self.forwarding_needs_home;
         settings.options.forwarding_wait = self.forwarding_wait;
+        settings.options.forwarding_while_returning = self.forwarding_while_returning;
         settings.options.cluster_follows_home = self.cluster_follows_home;
         settings
     }
@@ -561,6 +566,7 @@ mod tests {
             forwarding_port = 6390
             forwarding_needs_home = true
             forwarding_wait = '5s'
+            forwarding_while_returning = true
             cluster_follows_home = true
             listen.resp = '127.0.0.1:6379'
         ";

@@ -149,6 +149,10 @@ pub struct Options {
     /// long. Default: never.
     #[serde(deserialize_with = "lenient::duration")]
     pub forwarding_wait: Option<Duration>,
+    /// It also writes while its [region returns](../develop/forwarding.md#while-a-region-returns).
+    /// Default: `false`.
+    #[serde(deserialize_with = "lenient::flag")]
+    pub forwarding_while_returning: bool,
     /// The cluster port [redirects clients to the
     /// home](../develop/discovery.md#following-the-home-on-the-cluster-port). Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 /// The pause before PD is asked again.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// How often PD is asked during a return, which an operator can call off without changing the mesh.
+/// How often PD is asked during a return, which a PD of release 0.5.0 calls off without changing
+/// the mesh.
 const RETURN_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What the fences spare, with the version of the mesh for which PD has said so.
@@ -57,6 +58,7 @@ pub(super) async fn watch_fences(keeper: Arc<GroupKeeper>, pd: PdClient) {
         if let Some(status) = status.filter(|it| !it.facts.store_lost) {
             let (mesh_version, spared) = (status.map.mesh_version, status.facts.spared);
             let expected_returns = status.facts.expected_returns;
+            *keeper.routes.forwarding.expected.lock() = (mesh_version, expected_returns.clone());
             *keeper.fence_scope.lock() = FenceScope { mesh_version, spared, expected_returns };
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -208,6 +208,9 @@ impl Node {
         routes.backups.attach(&engine, &logs, standalone);
         if !standalone {
             checkpoints::open(&settings, &routes)?;
+            let dir = config.dir.display().to_string();
+            let detours = routes.forwarding.detours.load(&config.dir);
+            detours.map_err(|source| StartError::Directory { dir, source })?;
         }
         let raft = RaftGroups::default();
         let router = Router::new(routes.clone(), config);
@@ -224,7 +227,7 @@ impl Node {
             Some(tls) => {
                 let service = Arc::new(forwarding::ForwardingService {
                     others: rpc_service(&routes, &raft, &router, &integrity),
-                    router: forwarder,
+                    router: forwarder.clone(),
                     clients: server.direct(),
                 });
                 let server = bind_rpc(config, tls, service, &raft_handle).await?;
@@ -234,6 +237,9 @@ impl Node {
             None => None,
         };
         let stop = CancellationToken::new();
+        if let Some(router) = forwarder {
+            tokio::spawn(stop.clone().run_until_cancelled_owned(router.follow_detours()));
+        }
         raft.park_idle(&raft_handle, stop.clone());
         let keeper = GroupKeeper::new(config, routes.clone(), raft, engine, logs, raft_handle);
         keeper.integrity.get_or_init(|| integrity.clone());
@@ -411,6 +417,7 @@ fn new_routing_table(
     routes.forwarding.options.get_or_init(|| crate::router::forwarding::ForwardingOptions {
         needs_home: settings.options.forwarding_needs_home,
         wait: settings.options.forwarding_wait,
+        while_returning: settings.options.forwarding_while_returning,
     });
     routes.quorum_reads.get_or_init(|| settings.options.quorum_reads);
     if let Some(keys) = settings.options.cluster_port_keys {

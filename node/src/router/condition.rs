@@ -86,6 +86,19 @@ impl RoutingTable {
         namespace: &NamespaceInfo,
         id: ClusterId,
     ) -> bool {
+        // Only that peer knows which of its namespaces still answer -LOADING.
+        let is_returning = map.peer(id).is_some_and(|it| it.standing == Standing::Returning);
+        let has_home = map.home_of(namespace.id).is_some();
+        !(is_returning && has_home) && self.is_following(map, namespace, id)
+    }
+
+    /// Whether a standby has a whole copy of the namespace, and receives the home's writes.
+    pub(super) fn is_following(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+        id: ClusterId,
+    ) -> bool {
         let Some((home, mut it)) = self.condition(map, namespace) else { return true };
         let peer = map.peer(id);
         let mut needed_ms = wall_ms().saturating_sub(READ_LAG_MAX_MS);
@@ -93,7 +106,6 @@ impl RoutingTable {
             let rows = self.home_rows(map, namespace.id);
             it = Condition::default();
             it.note(Defect::CutOff, is_cut_off(&rows, id));
-            it.note(Defect::Rewinding, peer.standing == Standing::Returning);
             // A peer that was wiped or restored stops its own streams too.
             let is_linked = self.peer_nodes.receives(id, namespace.id, STREAM_MISSES_MAX);
             it.note(Defect::Detached, peer.paused || !is_linked);

@@ -50,6 +50,17 @@ impl PeerNodes {
         ranges.fold(0, extend) > SlotRange::ALL.last.0
     }
 
+    /// Whether a peer answers, but has no stream open. A fence is one cause of that.
+    pub(super) fn withholds(&self, peer: ClusterId) -> bool {
+        self.answers(peer)
+            && !self.streams.lock().iter().any(|(stream, misses)| stream.0 == peer && *misses == 0)
+    }
+
+    /// Whether a peer has answered lately, if only to refuse the link.
+    pub(super) fn answers(&self, peer: ClusterId) -> bool {
+        self.reports.lock().contains_key(&peer)
+    }
+
     /// The reports of the peers that have answered lately and are not fenced.
     pub(super) fn reports(&self, map: &ClusterMap) -> Vec<Arc<PeerReport>> {
         let (reports, peers) = (self.reports.lock(), map.peers.iter().filter(|it| it.counts()));

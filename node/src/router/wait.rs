@@ -9,6 +9,7 @@
 //! * The command is retried on the ready key alone, as if it named no other.
 //! * XREAD polls only once its `$` is resolved, which its first attempt normally does.
 //! * XREADGROUP with CLAIM looks for idle entries after each poll that times out.
+//! * While a returning cluster writes at the home, a pop is retried there in place of each poll.
 //! * Polls use separate connections between nodes, so they do not crowd out other calls.
 
 use crate::router::exec::{key_locked, moved_to};
@@ -149,6 +150,18 @@ impl Router {
                     reply if reply.is_try_again() => tokio::time::sleep(waiting.pause(None)).await,
                     reply => return Some(reply),
                 }
+                continue;
+            }
+            if popping == Popping::AtHome
+                && claimable.len() == 0
+                && Box::pin(self.pops_unheld(session.namespace)).await
+            {
+                tokio::select! {
+                    biased;
+                    ended = blocked.ended() => return ended.reply(),
+                    () = tokio::time::sleep(left.min(POLL_PAUSE_MAX)) => {}
+                }
+                claimable = waiting.awaited.keys.clone().into_iter();
                 continue;
             }
             let hint = waiting.hint.take();

@@ -5,6 +5,7 @@ use super::{NodeService, Pending, bad_payload, retry, unreadable};
 use crate::router::forwarding::filled_answer;
 use crate::router::split_gates::open_mark;
 use bytes::Bytes;
+use flotilla_group::messages::forward_frame::DetourNotice;
 use flotilla_group::messages::marks::{
     Arrival, ArrivalRequest, EarlierWritesRequest, LedMarks, MarkRequest, MarksRequest,
 };
@@ -54,6 +55,12 @@ impl NodeService {
     pub(super) fn is_filled(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
         let group = self.group(MarkRequest::decode(payload).map_err(|e| bad_payload(&e))?.group)?;
         Ok(Box::pin(async move { Ok(filled_answer(&group).await.encode()) }))
+    }
+
+    pub(super) fn detour(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let notice = DetourNotice::decode(payload).map_err(|e| bad_payload(&e))?;
+        let routes = self.routes.clone();
+        Ok(Box::pin(async move { Ok(routes.take_detour_notice(notice).await.encode()) }))
     }
 
     pub(super) fn earlier_writes(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {

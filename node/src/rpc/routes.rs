@@ -80,6 +80,7 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         }
         kinds::MARKS => (Only(&[Node]), Spawned(|node, it| node.marks(it.payload))),
         kinds::IS_FILLED => (Only(&[Node]), Spawned(|node, it| node.is_filled(it.payload))),
+        kinds::DETOUR => (Only(&[Node]), Spawned(|node, it| node.detour(it.payload))),
         kinds::ARRIVAL => (Only(&[Node, Syncer]), Spawned(|node, it| node.arrival(it.payload))),
         kinds::EARLIER_WRITES => {
             (Only(&[Node]), Spawned(|node, it| node.earlier_writes(it.payload)))
@@ -176,9 +177,9 @@ mod tests {
         let allowed = |role, home| {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
-        let node = (1..=8)
-            .chain(20..=29)
-            .chain([40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165, 167, 168]);
+        let node = (1..=8).chain(20..=29).chain([
+            40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165, 167, 168, 169,
+        ]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));
         assert_eq!(allowed(Role::Syncer, false), Vec::from_iter(syncer));

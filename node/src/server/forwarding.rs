@@ -16,6 +16,7 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
+use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Executes requests in the home of their namespace, which may be this cluster.
@@ -44,10 +45,23 @@ pub(crate) trait Forwarder: Send + Sync + 'static {
 /// Where a forwarding port reads.
 pub(crate) enum ReadSource {
     Local,
-    /// With the reply to a command that cannot be sent there.
-    Home(Reply),
+    /// With the reply to a command that cannot be sent there, unless that is executed locally.
+    Home(Option<Reply>),
     /// With the reply to every read.
     Nowhere(Reply),
+}
+
+/// What a connection to the forwarding port remembers.
+#[derive(Default)]
+pub(super) struct Forwarded {
+    /// The assignment under which its oldest watch began.
+    pub(super) watched_home: Option<Home>,
+    /// This cluster's copy of a key that it has watched since then has an expiry.
+    pub(super) watches_an_expiry: bool,
+    /// The start of the batch whose read last got `-LOADING`, and that reply.
+    pub(super) refused_read: Option<Box<(Instant, Reply)>>,
+    /// When its last write that may have been applied was answered.
+    pub(super) written: Option<Instant>,
 }
 
 /// Consecutive requests of one connection.
@@ -61,6 +75,8 @@ pub(crate) struct HomeRequest {
     pub(crate) is_blocking: bool,
     /// The steps only read, and their replies need not wait for this cluster.
     pub(crate) is_read: bool,
+    /// They are read at the home even if this cluster's copy is usable.
+    pub(crate) needs_home_clock: bool,
     /// The assignment under which the first watch of a transaction began.
     pub(crate) watched_home: Option<Home>,
     /// The description of the client, if a step is a bulk delete.
@@ -75,6 +91,8 @@ pub(crate) struct HomeReplies {
     pub(crate) replies: Vec<Reply>,
     /// The assignment under which the last attempt was made, if the namespace has a home.
     pub(crate) home: Option<Home>,
+    /// This cluster was not that home.
+    pub(crate) is_forwarded: bool,
     /// The positions of the steps that were not executed, and that no later step has overtaken.
     pub(crate) unapplied: Vec<usize>,
 }

@@ -6,6 +6,7 @@ use super::backend::{ClientPort, SessionView};
 use super::batch::SubBatchSize;
 use super::clients::ClientRecord;
 use super::discovery::{Conduct, Persona};
+use super::forwarding::Forwarded;
 use super::listener::Shared;
 use super::login::Login;
 use super::presence::Presence;
@@ -14,7 +15,6 @@ use super::transaction::Pending;
 use super::written::Written;
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{Protocol, Reply};
-use flotilla_topology::api::Home;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::routing::Routing;
 use std::sync::Arc;
@@ -56,10 +56,7 @@ pub(super) struct Session {
     pub(super) noted_delete: Option<(NamespaceId, Instant)>,
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
-    /// On the forwarding port, the assignment under which its oldest watch began.
-    pub(super) watched_home: Option<Home>,
-    /// On that port, the start of the batch whose read last got `-LOADING`, and that reply.
-    pub(super) refused_read: Option<Box<(std::time::Instant, Reply)>>,
+    pub(super) forwarded: Forwarded,
     /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
@@ -96,8 +93,7 @@ impl Session {
             noted_delete: None,
             silence: Silence::Off,
             transaction: Pending::default(),
-            watched_home: None,
-            refused_read: None,
+            forwarded: Forwarded::default(),
             closing: false,
             sub_batch_size: SubBatchSize::default(),
             pushes: None,

@@ -1,9 +1,9 @@
 //! Forwarded writes beside other traffic: a link that lags, and many connections at once.
 
-use super::{assign_home, connect, set_noise, total};
-use crate::harness::{Connection, Demo, Load, alone, busy, words};
+use super::{assign_home, await_writes, connect, set_noise, total};
+use crate::harness::{Connection, Demo, Load, alone, busy, ensure, eventually, words};
 use crate::redis::frameworks::Program;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 #[test]
 fn a_write_behind_a_batch_job_waits_unapplied_and_counts_once_for_redis_py() {
@@ -32,6 +32,39 @@ fn a_write_behind_a_batch_job_waits_unapplied_and_counts_once_for_redis_py() {
     demo.stop();
 }
 
+/// The pushes share frames with the load, and the home refuses them there while the key is locked.
+fn a_large_command_delays_only_the_writes_to_its_key(demo: &Demo, load: &Load<()>) {
+    let (mut east, mut west) = (demo.redis("east", 0), connect(demo, "west"));
+    assert_eq!(east.call(&[&["RPUSH", "long"][..], &["x"; 20_000]].concat()), "20000");
+    await_writes(demo, "west");
+    let mut pushes = 0;
+    std::thread::scope(|scope| {
+        let large = scope.spawn(|| east.call(&["LREM", "long", "15000", "x"]));
+        while !large.is_finished() {
+            assert!(west.call("RPUSH long y").parse::<usize>().is_ok());
+            pushes += 1;
+        }
+        assert_eq!(large.join().unwrap(), "15000");
+    });
+    load.advance(2);
+    assert_eq!(west.call("LLEN long"), (5000 + pushes).to_string());
+}
+
+#[test]
+fn a_write_to_a_busy_home_is_answered_before_redis_py_resends_it() {
+    let _machine = alone();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms --set lua_time_limit=8s"));
+    assign_home(&demo);
+    let (mut east, mut west) = (connect(&demo, "east"), connect(&demo, "west"));
+    east.send_line("EVAL \"while true do end\" 1 busy");
+    eventually("the script holds up a write", || {
+        let (began, reply) = (Instant::now(), west.call("INCR count"));
+        assert!(began.elapsed() < Duration::from_secs(5), "{reply} after {:?}", began.elapsed());
+        ensure(reply.starts_with("UNKNOWN"), reply)
+    });
+    demo.stop();
+}
+
 #[test]
 fn the_writes_of_many_connections_share_frames_and_each_gets_its_own_reply() {
     let _machine = busy();
@@ -53,6 +86,7 @@ fn the_writes_of_many_connections_share_frames_and_each_gets_its_own_reply() {
     let [frames, writes] = ["frames", "writes"].map(sent);
     let (frames, writes) = (frames - before[0], writes - before[1]);
     assert!(frames * 3 < writes * 2, "{frames} frames for {writes} writes");
+    a_large_command_delays_only_the_writes_to_its_key(&demo, &load);
     for home in ["west", "east"] {
         demo.moves_home(&["switchover", "--to", home]);
         load.advance(10);

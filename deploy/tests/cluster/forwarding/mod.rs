@@ -7,6 +7,7 @@ mod frameworks;
 mod load;
 mod moves;
 mod reads;
+mod returning;
 mod security;
 mod takeover;
 

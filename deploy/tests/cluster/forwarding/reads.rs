@@ -1,6 +1,8 @@
 //! What the port reads while the home is away, the local copy is empty, or the clocks differ.
 
-use super::{assert_begins, assign_home, await_writes, connect, pipelined, set_noise};
+use super::{
+    assert_begins, assign_home, await_blocked, await_writes, connect, pipelined, set_noise,
+};
 use crate::harness::{
     Connection, Demo, Process, ensure, eventually, light, output_text, run, words,
 };
@@ -21,7 +23,7 @@ fn a_shared_connection_reads_beside_writes_that_an_outage_refuses() {
     set_option(&demo, "forwarding_wait", "1s");
     assign_home(&demo);
     let mut shared = connect(&demo, "west");
-    assert_eq!(shared.call("SET page home"), "OK");
+    assert_eq!(pipelined(&mut shared, "SET page home; RPUSH jobs one"), "OK; 1");
     demo.ctl(&words("cut east west"));
     eventually("the outage is known", || {
         let reply = shared.call("INCR other");
@@ -37,8 +39,12 @@ fn a_shared_connection_reads_beside_writes_that_an_outage_refuses() {
         assert_eq!([between, last], ["home"; 2]);
     }
     assert!(began.elapsed() < AT_ONCE, "{:?}", began.elapsed());
+    let mut worker = connect(&demo, "west");
+    worker.send_line("BLPOP jobs 0");
+    await_blocked(&demo, "west", 1);
     demo.ctl(&["heal"]);
     await_writes(&demo, "west");
+    assert_eq!(worker.frame(), "jobs one", "a blocked pop outlasts the outage");
     assert_eq!(pipelined(&mut shared, "INCR hits; GET hits; INCR hits"), "1; 1; 2");
     demo.stop();
 }
@@ -72,12 +78,10 @@ fn a_wiped_region_misses_no_key_grants_no_lock_and_reads_at_the_home_while_it_lo
     assert_begins(&west.call("INCR n"), "LOADING");
 
     demo.ctl(&["heal"]);
-    eventually("west knows the home", || {
-        let reply = west.call("GET stored");
-        assert_begins(&reply, "LOADING");
-        ensure(reply.contains("no whole copy"), reply)
-    });
-    assert_begins(&west.call("DBSIZE"), "LOADING");
+    eventually("west reads at the home", || read_stored(&mut west));
+    for local in ["DBSIZE", "HSCAN hash 0", "FT.SEARCH index *"] {
+        assert_begins(&west.call(local), "LOADING this cluster has no whole copy");
+    }
 
     demo.ctl(&words("wan east west --rate 8mbit"));
     let line = ["link", "rejoin", "west", "--state", &demo.state];
@@ -111,6 +115,9 @@ fn a_database_without_a_home_is_named_in_the_status_or_refused() {
     set_option(&demo, "forwarding_wait", "0s");
     await_writes(&demo, "west");
     assert_begins(&lock("west"), "OK; TRYAGAIN not applied: this cluster knows no home");
+    // After -LOADING, redis-py would repeat the write.
+    let replies = pipelined(&mut connect(&demo, "west"), "INCR n; SELECT 3; GET k");
+    assert_begins(&replies, "1; OK; TRYAGAIN not read");
     eventually("the status names a database whose reads are refused", || {
         assert_begins(&pipelined(&mut connect(&demo, "west"), "SELECT 3; GET k"), "OK; LOADING");
         let status = output_text(&demo.tool(&["status"]));
@@ -136,5 +143,12 @@ fn a_watched_lock_is_read_by_the_clock_of_the_home() {
         ensure(run(&mut east, "EXISTS lock") == "1", &replies).map(|()| replies)
     });
     assert_eq!(replies, "OK; east; OK; nil", "only the watched read has the home's time");
+
+    demo.moves_home(&["switchover", "--to", "west"]);
+    await_writes(&demo, "east");
+    let mut behind = connect(&demo, "east");
+    assert_eq!(behind.call("SET window 5 PX 500"), "OK");
+    demo.redis("west", 0).becomes(&["EXISTS", "window"], "0");
+    assert_eq!(pipelined(&mut behind, "WATCH window; GET window"), "OK; nil");
     demo.stop();
 }

@@ -2,7 +2,9 @@
 
 use crate::fuzz::sample::{GROUP, ORIGIN, statement};
 use crate::fuzz::{sample_commands, sample_mark};
-use crate::messages::forward_frame::{Frame, FrameAnswer, Marks, MarksVersion};
+use crate::messages::forward_frame::{
+    DetourNotice, Frame, FrameAnswer, Marks, MarksVersion, OnDetour,
+};
 use crate::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use crate::messages::marks::{
     BacklogDelay, BacklogRequest, EarlierWritesRequest, LedMarks, MarksRequest,
@@ -42,9 +44,11 @@ pub(super) fn targets() -> Vec<Target> {
     all
 }
 
-fn frames() -> [Target; 6] {
+fn frames() -> [Target; 7] {
     let version = MarksVersion { series: 7, number: 300 };
-    let frame = Frame { requests: requests(), hold_ms: Some(4000), arrived: vec![version] };
+    let detour = Some(OnDetour { has_users: true });
+    let notice = DetourNotice { namespace: NamespaceId(3), home: statement().home, is_trial: true };
+    let frame = Frame { requests: requests(), hold_ms: Some(4000), detour, arrived: vec![version] };
     let token = Token { origin: ORIGIN, namespaces: vec![("jobs".into(), vec![sample_mark()])] };
     let outcomes = vec![StepOutcome::Final(Reply::Ok)];
     let answer = FrameAnswer {
@@ -53,6 +57,7 @@ fn frames() -> [Target; 6] {
             ForwardAnswer::NeedsBodies,
         ],
         marks: Some(Marks { version: Some(version), changed: Some(token) }),
+        has_fenced: true,
     };
     let backlog = BacklogRequest { peer: ORIGIN.cluster, namespace: NamespaceId(300) };
     let delay = Answer::Done(BacklogDelay { ms: 300 });
@@ -68,6 +73,12 @@ fn frames() -> [Target; 6] {
             vec![backlog],
             |b| BacklogRequest::decode(b),
             BacklogRequest::encode,
+        ),
+        Target::new(
+            "detour notice",
+            vec![notice],
+            |b| DetourNotice::decode(b),
+            DetourNotice::encode,
         ),
         Target::new("backlog delay", vec![delay], |b| Answer::decode(b), Answer::encode),
         Target::new(

@@ -5,6 +5,8 @@ use crate::messages::forwarding::{ForwardAnswer, ForwardRequest, put_token, take
 use crate::messages::token::Token;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, wire};
+use flotilla_topology::api::Home;
+use flotilla_topology::ids::NamespaceId;
 use std::time::Duration;
 
 /// The first byte of a request that travels by itself is 1.
@@ -27,13 +29,38 @@ pub struct MarksVersion {
 
 wire! { struct MarksVersion { series: u64, number: varint } }
 
+/// A sender whose copy is empty, loading or fenced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OnDetour {
+    /// Without users it may have been wiped, and would serve the home's data to everybody.
+    pub has_users: bool,
+}
+
+wire! { struct OnDetour { has_users } }
+
+/// Tells a node of the same cluster that the home has taken a write without a hold (RPC kind 169).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DetourNotice {
+    /// The namespace of the write.
+    pub namespace: NamespaceId,
+    /// The assignment under which it was executed.
+    pub home: Home,
+    /// Nothing was written yet. The sender only checks that the node answers.
+    pub is_trial: bool,
+}
+
+wire! { struct DetourNotice { namespace, home: Home { epoch: varint, cluster }, is_trial } }
+wire! { payload DetourNotice, 1, copied }
+
 /// Requests of one namespace and assignment. The home executes them in no particular order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Frame {
     /// At least one.
     pub requests: Vec<ForwardRequest>,
-    /// For how long the sender will hold the replies. `None` for reads, whose replies it does not hold.
+    /// For how long the sender will hold the replies. `None` if it does not hold them.
     pub hold_ms: Option<u64>,
+    /// Set if the sender does not use its own copy. It may then write without a hold.
+    pub detour: Option<OnDetour>,
     /// The sender's cluster has the writes of these marks, so the answer leaves them out.
     pub arrived: Vec<MarksVersion>,
 }
@@ -41,6 +68,7 @@ pub struct Frame {
 wire! { struct Frame {
     requests: list(REQUESTS_MAX, 7),
     hold_ms: option(varint),
+    detour: option(OnDetour),
     arrived: list(VERSIONS_MAX, 9),
 }}
 wire! { payload Frame, VERSION, shared }
@@ -66,9 +94,11 @@ pub struct FrameAnswer {
     pub answers: Vec<ForwardAnswer>,
     /// `None` if the replies are not held, all steps must be resent, or a group had no leader.
     pub marks: Option<Marks>,
+    /// The home has fenced the sender, and expects it to return.
+    pub has_fenced: bool,
 }
 
-wire! { struct FrameAnswer { answers: list(REQUESTS_MAX, 1), marks: option(Marks) } }
+wire! { struct FrameAnswer { answers: list(REQUESTS_MAX, 1), marks: option(Marks), has_fenced } }
 wire! { payload FrameAnswer, VERSION, shared }
 
 /// How a frame and its answer are encoded.
@@ -101,6 +131,7 @@ impl Framing {
             Framing::Single => Ok(Frame {
                 requests: vec![ForwardRequest::decode(body)?],
                 hold_ms: Some(HOLD_MAX.as_millis() as u64),
+                detour: None,
                 arrived: Vec::new(),
             }),
         }
@@ -128,7 +159,7 @@ impl Framing {
         if let ForwardAnswer::Executed { token, .. } = &mut only {
             marks = token.take().map(|token| Marks { version: None, changed: Some(token) });
         }
-        Ok(FrameAnswer { answers: vec![only], marks })
+        Ok(FrameAnswer { answers: vec![only], marks, has_fenced: false })
     }
 }
 
@@ -136,7 +167,6 @@ impl Framing {
 mod tests {
     use super::*;
     use crate::messages::token::WriteMark;
-    use flotilla_topology::api::Home;
     use flotilla_topology::ids::{ClusterId, GroupId, Origin};
     use flotilla_topology::slot::SlotRange;
     use flotilla_topology::stamp::Hlc;
@@ -151,7 +181,12 @@ mod tests {
             steps: Vec::new(),
             reply_id: None,
         };
-        let frame = Frame { requests: vec![request.clone()], hold_ms: Some(4000), arrived: vec![] };
+        let frame = Frame {
+            requests: vec![request.clone()],
+            hold_ms: Some(4000),
+            detour: None,
+            arrived: vec![],
+        };
         assert_eq!(Framing::Single.encode(&frame), request.encode());
         for body in [request.encode(), frame.encode()] {
             assert_eq!(Framing::of(&body).decode(&body), Ok(frame.clone()));
@@ -163,7 +198,7 @@ mod tests {
             Token { origin: Origin::default(), namespaces: vec![("jobs".into(), vec![mark])] };
         let executed = |token| ForwardAnswer::Executed { outcomes: Vec::new(), token };
         let marks = Some(Marks { version: None, changed: Some(token.clone()) });
-        let answer = FrameAnswer { answers: vec![executed(None)], marks };
+        let answer = FrameAnswer { answers: vec![executed(None)], marks, has_fenced: false };
         let body = executed(Some(token)).encode();
         assert_eq!(Framing::Single.encode_answer(answer.clone()), body);
         assert_eq!(Framing::Single.decode_answer(&body), Ok(answer));

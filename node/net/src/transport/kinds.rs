@@ -163,3 +163,5 @@ pub const BACKLOG: u16 = 166;
 pub const MARKS: u16 = 167;
 /// Ask a leader whether its group has received a peer's copy. Needs format level 6.
 pub const IS_FILLED: u16 = 168;
+/// Tell a node to read a namespace at its home. Needs format level 6.
+pub const DETOUR: u16 = 169;

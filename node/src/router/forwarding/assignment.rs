@@ -2,6 +2,7 @@
 //! their own.
 
 use super::backlog::Backlogs;
+use super::detour::Notices;
 use super::frames::Gathering;
 use super::hold::{Arrivals, Rounds};
 use crate::router::RoutingTable;
@@ -33,6 +34,7 @@ pub(super) struct Assignment {
     pub(super) gathering: Gathering,
     pub(super) rounds: Rounds,
     pub(super) backlogs: Backlogs,
+    pub(super) notices: Notices,
 }
 
 impl Assignments {
@@ -60,7 +62,7 @@ impl Assignment {
         if let Some((_, is_readable)) = cached.filter(|(at, _)| at.elapsed() < CONDITION_AGE_MAX) {
             return is_readable;
         }
-        let is_readable = routes.is_readable(map, namespace, standby);
+        let is_readable = routes.is_following(map, namespace, standby);
         self.readable.lock().insert(standby, (Instant::now(), is_readable));
         is_readable
     }

@@ -8,7 +8,9 @@ use super::assignment::Assignment;
 use super::patience::Patience;
 use crate::router::Router;
 use bytes::Bytes;
-use flotilla_group::messages::forward_frame::{Frame, FrameAnswer, Framing, REQUESTS_MAX};
+use flotilla_group::messages::forward_frame::{
+    Frame, FrameAnswer, Framing, OnDetour, REQUESTS_MAX,
+};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step};
 use flotilla_group::messages::relay::{RELAY_TIME_MAX, RELAYED_BYTES_MAX, RelayRequest, Relayed};
 use flotilla_net::transport::{Class, RpcError, kinds};
@@ -35,6 +37,8 @@ const UNSHARED_MAX: usize = 8;
 const GATHER_TIME: Duration = Duration::from_millis(1);
 /// The arguments of a request that shares a frame.
 const SHARED_BYTES_MAX: usize = 4 << 10;
+/// The arguments of a request that is expected to be quick.
+const QUICK_BYTES_MAX: usize = 64 << 10;
 
 /// One permit for each byte that may be in flight.
 pub(super) struct InFlight(Semaphore);
@@ -48,8 +52,13 @@ impl Default for InFlight {
 /// What became of a request. The failures are those of [`Relayed`].
 #[derive(Clone)]
 pub(super) enum Sent {
-    /// With the cause if its writes cannot be read in this cluster.
-    Answered(ForwardAnswer, Option<&'static str>),
+    Answered {
+        answer: ForwardAnswer,
+        /// The cause, if its writes cannot be read in this cluster.
+        missing: Option<String>,
+        /// See [`FrameAnswer::has_fenced`].
+        has_fenced: bool,
+    },
     Unavailable(String),
     Refused(String),
     Unknown(String),
@@ -61,6 +70,7 @@ pub(super) struct Route {
     pub(super) home: ClusterId,
     pub(super) assignment: Arc<Assignment>,
     pub(super) framing: Framing,
+    pub(super) detour: Option<OnDetour>,
 }
 
 /// The requests of one assignment that wait for the next shared frame.
@@ -80,6 +90,15 @@ pub(super) fn may_share(steps: &[Step]) -> bool {
         bytes += command.args.iter().map(|arg| arg.len() + 1).sum::<usize>();
         bytes <= SHARED_BYTES_MAX && has_small_reply(command)
     })
+}
+
+/// Whether a home that works answers the steps at once, and a resend of them could do harm.
+pub(super) fn are_quick(steps: &[Step]) -> bool {
+    let commands = || steps.iter().flat_map(Step::commands);
+    let is_quick =
+        |it: &Command| has_small_reply(it) && !matches!(it.spec.id, Id::Del | Id::Unlink);
+    commands().all(|it| is_quick(it) || it.spec.id == Id::Get)
+        && commands().flat_map(|it| &it.args).map(Bytes::len).sum::<usize>() <= QUICK_BYTES_MAX
 }
 
 fn has_small_reply(command: &Command) -> bool {
@@ -161,7 +180,9 @@ impl Router {
             return fail(Sent::Unavailable("this node has no map".into()));
         };
         let hold_ms = is_held.then(|| patience.hold(Instant::now()).as_millis() as u64);
-        let body = route.framing.encode(&Frame { requests, hold_ms, arrived: arrivals.versions() });
+        let frame = Frame { requests, hold_ms, detour: route.detour, arrived: arrivals.versions() };
+        let body = route.framing.encode(&frame);
+        drop(frame);
         metrics::counter!("flotilla_forwarding_frames_total").increment(1);
         let body = match timeout(time_left(patience), self.relay(&map, route.home, body)).await {
             Ok(Relayed::Answered(body)) => body,
@@ -171,7 +192,7 @@ impl Router {
             Err(_) => return fail(late()),
         };
         let answer = route.framing.decode_answer(&body).ok().filter(|it| it.answers.len() == count);
-        let Some(FrameAnswer { answers, marks }) = answer else {
+        let Some(FrameAnswer { answers, marks, has_fenced }) = answer else {
             return fail(Sent::Unknown("its answer cannot be read".into()));
         };
         let memory = self.routes.reply_memory();
@@ -184,7 +205,8 @@ impl Router {
                 (!has_arrived).then_some("its writes did not arrive in this cluster in time")
             }
         };
-        answers.into_iter().map(|answer| Sent::Answered(answer, missing)).collect()
+        let sent = |answer| Sent::Answered { answer, missing: missing.map(Into::into), has_fenced };
+        answers.into_iter().map(sent).collect()
     }
 
     /// Asks the syncers in turn, the live ones first, until one has sent the frame.
@@ -220,7 +242,7 @@ fn time_left(patience: Patience) -> Duration {
     patience.deadline.map_or(RELAY_TIME_MAX, |it| it.end - Instant::now())
 }
 
-fn late() -> Sent {
+pub(super) fn late() -> Sent {
     Sent::Unknown("it did not answer in time".into())
 }
 

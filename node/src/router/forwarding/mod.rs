@@ -10,13 +10,15 @@
 //!   connected. It then overtakes no later step of its group (`order`). A write that a takeover has
 //!   cut off counts as not applied (`resolve`).
 //! * A reply from another cluster is held until this one has all that the home had acknowledged by
-//!   then (`hold`). No connection needs state to read its writes.
+//!   then (`hold`), or until every node reads at the home (`detour`). No connection needs state to
+//!   read its writes.
 //! * A home starts no write that would arrive too late for that (`backlog`, `patience`).
 //! * A home never passes a request on, so no request circles while the home moves.
 //! * A transaction fails unless it is executed under the assignment of its watches.
 
 mod assignment;
 mod backlog;
+mod detour;
 mod execute;
 mod frames;
 mod handover;
@@ -50,6 +52,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use patience::{LOCAL_ATTEMPT, Patience, REMOTE_ATTEMPT};
 use send::Sending;
+use source::OwnCopy;
 use stats::Counts;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -69,6 +72,7 @@ const NO_HOME: &str = "this cluster knows no home of the namespace, and has forw
 pub(crate) struct ForwardingOptions {
     pub(crate) needs_home: bool,
     pub(crate) wait: Option<Duration>,
+    pub(crate) while_returning: bool,
 }
 
 /// A node's state of forwarding.
@@ -78,6 +82,9 @@ pub(crate) struct Forwarding {
     /// The namespaces whose homes have `--wait-regions`. Each has its home if the voters see that
     /// hold its lease.
     pub(crate) waiting_homes: Mutex<BTreeMap<NamespaceId, Option<ClusterId>>>,
+    /// A version of the mesh, and the fenced peers that may then return without an operator.
+    pub(crate) expected: Mutex<(u64, Vec<ClusterId>)>,
+    pub(crate) detours: detour::Detours,
     assignments: assignment::Assignments,
     /// Set before the port opens.
     pub(crate) options: OnceLock<ForwardingOptions>,
@@ -210,6 +217,7 @@ impl Router {
             deadline: self.deadline(),
             is_blocking: true,
             is_read: false,
+            needs_home_clock: false,
             watched_home: None,
             deleter: None,
             stop: None,
@@ -283,7 +291,7 @@ impl Router {
             counts.not_applied = request.steps.iter().filter(|step| step.writes()).count() as u64;
             stats.record(namespace, counts, began.elapsed());
         }
-        HomeReplies { replies, home, unapplied: left }
+        HomeReplies { replies, home, is_forwarded, unapplied: left }
     }
 
     /// Tries the steps that are left, wherever the home is now.
@@ -314,8 +322,14 @@ impl Router {
         {
             return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
         }
+        let copy = match known {
+            Some((_, Writability::Here)) | None => OwnCopy::Usable,
+            Some(_) if self.has_whole_copy(info.id) => OwnCopy::Usable,
+            Some((_, writability)) => Box::pin(self.copy_in(&map, info.id, writability)).await,
+        };
+        let is_detour = copy != OwnCopy::Usable && (request.is_read || self.writes_unheld(info.id));
         let is_elsewhere = |(home, writability): (Home, Writability)| match request.is_read {
-            true => home.cluster != map.cluster,
+            true => home.cluster != map.cluster && (is_detour || request.needs_home_clock),
             false => matches!(writability, Writability::Elsewhere(_)),
         };
         let needed = if known.is_some_and(is_elsewhere) { REMOTE_ATTEMPT } else { LOCAL_ATTEMPT };
@@ -332,15 +346,24 @@ impl Router {
                 self.routes.forwarding.stats.note_homeless(info.id);
             }
             Some(found @ (home, _)) if is_elsewhere(found) => {
-                if request.is_blocking && Box::pin(self.has_nothing_to_pop(&map, request)).await {
+                if request.is_blocking
+                    && !is_detour
+                    && Box::pin(self.has_nothing_to_pop(&map, request)).await
+                {
                     return Ok(vec![StepOutcome::Final(Reply::NullArray)]);
                 }
                 progress.is_forwarded = true;
                 let (map, namespace) = (&*map, info);
+                let (detour, may_share) = (is_detour.then_some(copy), is_first && !is_detour);
                 let sending =
-                    Sending { map, namespace, home, request, patience, may_share: is_first };
+                    Sending { map, namespace, home, request, patience, may_share, detour };
                 return Box::pin(self.send_to_home(sending)).await;
             }
+            Some(_) if request.is_read && copy == OwnCopy::Lacking => {
+                let cause = "this cluster has no whole copy, and knows no other home";
+                return Err(Obstacle::Passing(cause.into()));
+            }
+            Some(_) if request.is_read => {}
             Some((_, Writability::Unknown)) => {
                 progress.is_forwarded = true;
                 let cause = "this cluster is no longer the open home, and knows no other";
@@ -369,6 +392,10 @@ fn is_abandoned(request: &HomeRequest) -> bool {
     sender.is_some_and(|sender| sender.is_gone)
         || request.stop.as_ref().is_some_and(|stop| stop.is_cancelled())
         || request.deadline.is_some_and(|it| Instant::now() >= it.last_attempt)
+}
+
+fn loading(cause: &str) -> Reply {
+    Reply::error(format!("LOADING {cause} (see flotilla status)"))
 }
 
 fn not_applied(cause: &str) -> Reply {

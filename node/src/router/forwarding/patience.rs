@@ -13,7 +13,8 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// The age of a request at which its client may be about to resend it, or may just have done so.
-const RESEND_AGES: Range<Duration> = Duration::from_millis(4750)..Duration::from_millis(5500);
+pub(super) const RESEND_AGES: Range<Duration> =
+    Duration::from_millis(4750)..Duration::from_millis(5500);
 /// The time that an attempt needs before that, in another cluster and in this one.
 pub(super) const REMOTE_ATTEMPT: Duration = Duration::from_secs(1);
 pub(super) const LOCAL_ATTEMPT: Duration = Duration::from_millis(250);
@@ -34,11 +35,15 @@ impl Patience {
         age < RESEND_AGES.end && age + length >= RESEND_AGES.start
     }
 
+    /// The time until its client may resend the request, unless that has passed.
+    pub(super) fn until_resend(&self, now: Instant) -> Option<Duration> {
+        RESEND_AGES.start.checked_sub(now - self.began)
+    }
+
     /// For how long a reply may be held from now on.
     pub(super) fn hold(&self, now: Instant) -> Duration {
-        let until_resend = RESEND_AGES.start.checked_sub(now - self.began);
         let until_deadline = self.deadline.map(|it| it.end - now);
-        until_resend.into_iter().chain(until_deadline).fold(HOLD_MAX, Duration::min)
+        self.until_resend(now).into_iter().chain(until_deadline).fold(HOLD_MAX, Duration::min)
     }
 }
 

@@ -9,7 +9,7 @@
 //! writes, which would repeat one that was sent again.
 
 use super::execute::outcome_of;
-use super::patience::Patience;
+use super::patience::{Patience, RESEND_AGES};
 use super::send::{Exchanged, Sending};
 use super::{HOME_WAIT_MAX, Obstacle, is_abandoned, not_applied};
 use crate::router::scatter::place;
@@ -175,12 +175,16 @@ impl Router {
     }
 
     /// Whether to risk the client's timeout: for a popped element, or for a takeover. That of
-    /// several survivors takes too long to hold the reply to an applied write.
+    /// several survivors takes too long to hold the reply to an applied write. A short
+    /// `forwarding_wait` says that clients do not wait for any.
     fn is_worth_waiting(&self, attempt: &Attempt<'_>) -> bool {
         let leased =
             self.routes.forwarding.waiting_homes.lock().get(&attempt.namespace.id).copied();
         let is_lost = leased.flatten() != Some(attempt.home.cluster);
         let is_sole_survivor = self.routes.map().is_some_and(|map| map.peers.len() == 1);
-        attempt.request.is_blocking || (is_lost && (is_sole_survivor || !attempt.needs_hold()))
+        let is_patient =
+            self.routes.forwarding.options().wait.is_none_or(|it| it >= RESEND_AGES.end);
+        attempt.request.is_blocking
+            || (is_lost && is_patient && (is_sole_survivor || !attempt.needs_hold()))
     }
 }

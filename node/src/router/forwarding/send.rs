@@ -1,13 +1,14 @@
 //! The standby's side of one attempt: makes a request of the steps, and judges what becomes of it.
 
-use super::frames::{Route, Sent, may_share};
+use super::frames::{Route, Sent, are_quick, late, may_share};
 use super::patience::Patience;
-use super::{Obstacle, not_applied};
+use super::source::OwnCopy;
+use super::{Obstacle, loading, not_applied};
 use crate::router::Router;
 use crate::server::forwarding::HomeRequest;
 use crate::server::unknown_outcome;
 use bytes::Bytes;
-use flotilla_group::messages::forward_frame::Framing;
+use flotilla_group::messages::forward_frame::{DetourNotice, Framing, OnDetour};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::script::long_body;
 use flotilla_protocol::command::{Family, Id};
@@ -18,6 +19,7 @@ use flotilla_topology::ids::ClusterId;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::time::timeout;
 
 /// One attempt to execute a request in another cluster.
 #[derive(Clone, Copy)]
@@ -29,6 +31,27 @@ pub(super) struct Sending<'a> {
     pub(super) patience: Patience,
     /// Only a first attempt shares a frame, because a later one may wait for a large command.
     pub(super) may_share: bool,
+    /// The state of this cluster's copy, if that is bypassed. The replies are then not held.
+    pub(super) detour: Option<OwnCopy>,
+}
+
+impl Sending<'_> {
+    /// What all nodes must be told, if this is a write without a hold.
+    fn notice(&self, is_trial: bool) -> Option<DetourNotice> {
+        let notice = DetourNotice { namespace: self.namespace.id, home: self.home, is_trial };
+        (self.detour.is_some() && !self.request.is_read).then_some(notice)
+    }
+
+    /// The obstacle when the home refuses until an operator acts.
+    fn refused(&self, cause: String) -> Obstacle {
+        match self.detour {
+            None => Obstacle::Lasting(Reply::error(format!("ERR {cause}"))),
+            // That detour is about to end.
+            Some(OwnCopy::Stale) => Obstacle::Passing(cause),
+            Some(_) if self.request.is_read => Obstacle::Lasting(loading(&cause)),
+            Some(_) => Obstacle::Lasting(not_applied(&cause)),
+        }
+    }
 }
 
 /// Which long scripts a request carries. It carries none of them twice.
@@ -53,11 +76,15 @@ impl Router {
         self: &Arc<Self>,
         mut sending: Sending<'_>,
     ) -> Result<Vec<StepOutcome>, Obstacle> {
-        if !sending.request.is_read {
+        if let Some(notice) = sending.notice(true) {
+            self.send_notice(sending.map, notice).await.map_err(Obstacle::Passing)?;
+        } else if !sending.request.is_read {
             let checked = self.check_own_copy(sending.map, sending.namespace, sending.home).await;
             checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
         }
-        if self.routes.forwarding.waiting_homes.lock().contains_key(&sending.namespace.id) {
+        if sending.detour.is_none()
+            && self.routes.forwarding.waiting_homes.lock().contains_key(&sending.namespace.id)
+        {
             match self.send_recorded(sending).await? {
                 Some(outcome) => return Ok(vec![outcome]),
                 // The home then waits for a peer, and a shared frame would wait with it.
@@ -70,8 +97,13 @@ impl Router {
         }
     }
 
+    async fn send_notice(&self, map: &ClusterMap, notice: DetourNotice) -> Result<(), String> {
+        let assignment = self.routes.forwarding.assignments.get(map, notice.namespace, notice.home);
+        assignment.notices.send(&self.routes, notice).await
+    }
+
     /// Says why a write could not be read here afterwards.
-    async fn check_own_copy(
+    pub(super) async fn check_own_copy(
         &self,
         map: &ClusterMap,
         namespace: &NamespaceInfo,
@@ -93,12 +125,19 @@ impl Router {
         Ok(())
     }
 
-    fn route(&self, map: &ClusterMap, namespace: &NamespaceInfo, home: Home) -> Route {
+    fn route(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+        home: Home,
+        is_detour: bool,
+    ) -> Route {
         let has_frames = self.routes.policy(map, namespace.id).allows(Feature::ForwardFrames);
         Route {
             home: home.cluster,
             assignment: self.routes.forwarding.assignments.get(map, namespace.id, home),
             framing: if has_frames { Framing::Frames } else { Framing::Single },
+            detour: is_detour.then_some(OnDetour { has_users: map.users_version > 0 }),
         }
     }
 
@@ -108,8 +147,9 @@ impl Router {
         sending: Sending<'_>,
         reply_id: Option<u64>,
     ) -> Result<Exchanged, Obstacle> {
-        let Sending { map, namespace, home, request, patience, .. } = sending;
-        let route = self.route(map, namespace, home);
+        let Sending { map, namespace, home, request, patience, detour, .. } = sending;
+        let route = self.route(map, namespace, home, detour.is_some());
+        let is_held = !request.is_read && detour.is_none();
         let is_shared =
             sending.may_share && route.framing == Framing::Frames && may_share(&request.steps);
         let name = map.peer(home.cluster).map_or("?", |peer| &peer.name);
@@ -122,29 +162,46 @@ impl Router {
                 reply_id,
                 ..empty_request(namespace, home)
             };
-            let sent = match is_shared {
-                true => self.send_shared(&route, message, patience).await,
-                false => self.send_alone(&route, message, (patience, !request.is_read)).await,
+            let send = async {
+                match is_shared {
+                    true => self.send_shared(&route, message, patience).await,
+                    false => self.send_alone(&route, message, (patience, is_held)).await,
+                }
             };
-            let (outcomes, missing) = match sent {
-                Sent::Answered(ForwardAnswer::NeedsBodies, _) => continue,
-                Sent::Answered(ForwardAnswer::Unrecordable, _) => {
+            let sent = match patience.until_resend(Instant::now()) {
+                Some(left) if !request.is_read && are_quick(&request.steps) => {
+                    timeout(left, send).await.unwrap_or_else(|_| late())
+                }
+                _ => send.await,
+            };
+            let (outcomes, mut missing) = match sent {
+                Sent::Answered { answer: ForwardAnswer::NeedsBodies, .. } => continue,
+                Sent::Answered { answer: ForwardAnswer::Unrecordable, .. } => {
                     return Ok(Exchanged::Unrecordable);
                 }
-                Sent::Answered(ForwardAnswer::Executed { outcomes, .. }, missing) => {
-                    (outcomes, missing)
-                }
+                Sent::Answered {
+                    answer: ForwardAnswer::Executed { outcomes, .. },
+                    missing,
+                    ..
+                } => (outcomes, missing),
                 Sent::Unavailable(reason) => return Err(Obstacle::Passing(about(&reason))),
                 Sent::Unknown(reason) => return Ok(self.unanswered(request, &about(&reason))),
                 Sent::Refused(reason) => {
                     self.note_obstacle(request, &about(&reason));
-                    return Err(Obstacle::Lasting(Reply::error(format!("ERR {}", about(&reason)))));
+                    return Err(sending.refused(about(&reason)));
                 }
             };
             if outcomes.len() != request.steps.len() {
                 return Ok(self.unanswered(request, &about("its answer cannot be read")));
             }
-            let Some(cause) = missing.map(about) else { return Ok(Exchanged::Outcomes(outcomes)) };
+            if let Some(notice) = sending.notice(false)
+                && !outcomes.iter().all(StepOutcome::is_resend)
+            {
+                missing = self.send_notice(map, notice).await.err();
+            }
+            let Some(cause) = missing.as_deref().map(about) else {
+                return Ok(Exchanged::Outcomes(outcomes));
+            };
             self.note_obstacle(request, &cause);
             let unread = |(step, outcome)| unreadable(request, step, outcome, &cause);
             return Ok(Exchanged::Outcomes(
@@ -165,10 +222,25 @@ impl Router {
         let Some((home, _)) = known.filter(|(home, _)| home.cluster == cluster) else {
             return false;
         };
-        let route = self.route(&map, namespace, home);
+        let sent =
+            self.send_nothing(&self.route(&map, namespace, home, false), namespace, home).await;
+        matches!(sent, Sent::Answered { answer: ForwardAnswer::Executed { .. }, missing: None, .. })
+    }
+
+    /// Asks whether the home would serve a detour.
+    pub(super) async fn probe_home(
+        &self,
+        map: &ClusterMap,
+        namespace: &NamespaceInfo,
+        home: Home,
+    ) -> Sent {
+        self.send_nothing(&self.route(map, namespace, home, true), namespace, home).await
+    }
+
+    async fn send_nothing(&self, route: &Route, namespace: &NamespaceInfo, home: Home) -> Sent {
         let patience = Patience { began: Instant::now(), deadline: None };
-        let sent = self.send_alone(&route, empty_request(namespace, home), (patience, true)).await;
-        matches!(sent, Sent::Answered(ForwardAnswer::Executed { .. }, None))
+        let is_held = route.detour.is_none();
+        self.send_alone(route, empty_request(namespace, home), (patience, is_held)).await
     }
 
     /// The outcomes of a request that the home may have executed.
@@ -265,6 +337,7 @@ mod tests {
                 deadline: None,
                 is_blocking: command(line).may_block(),
                 is_read: false,
+                needs_home_clock: false,
                 watched_home: None,
                 deleter: None,
                 stop: None,

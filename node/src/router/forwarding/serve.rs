@@ -3,13 +3,12 @@
 //! The sender has checked its client's rights, and a script carries them. The home trusts that as
 //! it trusts the sender's log.
 
-use super::assignment::Assignment;
 use super::execute::Client;
 use super::scope;
 use crate::router::Router;
 use crate::server::discovery::Writability;
 use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unknown_outcome};
-use flotilla_group::messages::forward_frame::{Frame, FrameAnswer, Framing, HOLD_MAX};
+use flotilla_group::messages::forward_frame::{Frame, FrameAnswer, Framing, HOLD_MAX, OnDetour};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
 use flotilla_group::messages::marks::BacklogRequest;
 use flotilla_group::messages::relay::{RELAYED_BYTES_MAX, RelayRequest, Relayed};
@@ -48,7 +47,8 @@ impl Router {
         let routes = &*self.routes;
         let map = routes.map().ok_or_else(|| unavailable("its nodes are starting"))?;
         let first = checked_first(&frame)?;
-        let info = self.open_namespace(&map, peer, first)?;
+        let has_fenced = self.admit_sender(&map, peer, frame.detour)?;
+        let info = self.open_namespace(&map, first)?;
         let assignment = routes.forwarding.assignments.get(&map, info.id, first.home);
         let mut namespaces = BTreeSet::from([info.id]);
         for request in &frame.requests {
@@ -58,8 +58,13 @@ impl Router {
         let namespaces = Vec::from_iter(namespaces);
         let hold = frame.hold_ms.map(|ms| Duration::from_millis(ms).min(HOLD_MAX));
         let marks = |within| assignment.rounds.marks(routes, (&namespaces, &frame.arrived), within);
+        if hold.is_some() || frame.requests.iter().flat_map(|it| &it.steps).any(Step::writes) {
+            self.check_disk(&map, info)?;
+        }
         if let Some(hold) = hold {
-            self.check_delivery(&map, (info, &assignment), peer)?;
+            if !assignment.is_followed_by(peer, (routes, &map), info) {
+                return Err(unavailable("its writes do not reach this cluster"));
+            }
             if assignment.rounds.has_failed() {
                 // The client may be gone after this wait, so the sender decides whether to go on.
                 marks(hold).await;
@@ -91,20 +96,38 @@ impl Router {
                 outcomes[0] = StepOutcome::Final(outcomes[0].reply().clone());
             }
         }
-        Ok(FrameAnswer { answers, marks })
+        Ok(FrameAnswer { answers, marks, has_fenced })
     }
 
-    /// Refuses writes that this node could not make, or that would not reach the peer.
-    fn check_delivery(
+    /// Refuses a sender that may not use this cluster. Returns whether it is fenced.
+    fn admit_sender(
         &self,
         map: &ClusterMap,
-        (info, assignment): (&NamespaceInfo, &Assignment),
         peer: ClusterId,
-    ) -> Result<(), Relayed> {
-        let routes = &*self.routes;
-        if !assignment.is_followed_by(peer, (routes, map), info) {
-            return Err(unavailable("its writes do not reach this cluster"));
+        detour: Option<OnDetour>,
+    ) -> Result<bool, Relayed> {
+        const FENCED: &str = "it has fenced this cluster";
+        if !map.level.has(Feature::Forwarding) {
+            return Err(Relayed::Refused("it is below format level 5: upgrade it".into()));
         }
+        let is_fenced = !map.peer(peer).is_some_and(|peer| peer.counts());
+        if is_fenced {
+            let (mesh_version, expected) = &*self.routes.forwarding.expected.lock();
+            if detour.is_none() || *mesh_version != map.mesh_version {
+                return Err(unavailable(FENCED));
+            } else if !expected.contains(&peer) {
+                return Err(Relayed::Refused(FENCED.into()));
+            }
+        }
+        if detour.is_some_and(|it| !it.has_users) && map.users_version > 0 {
+            return Err(Relayed::Refused("it has users, and this cluster has none yet".into()));
+        }
+        Ok(is_fenced)
+    }
+
+    /// Refuses writes that this node could not make.
+    fn check_disk(&self, map: &ClusterMap, info: &NamespaceInfo) -> Result<(), Relayed> {
+        let routes = &*self.routes;
         // The syncer then asks another node. If the voters are full too, the client gets that error.
         if self.is_disk_full() && routes.policy(map, info.id).voters_disk < DiskLevel::BelowReserve
         {
@@ -139,19 +162,12 @@ impl Router {
         (ForwardAnswer::Executed { outcomes, token: None }, release)
     }
 
-    /// The request's namespace, if this cluster is its open home and counts the sender.
+    /// The request's namespace, if this cluster is its open home.
     fn open_namespace<'m>(
         &self,
         map: &'m ClusterMap,
-        peer: ClusterId,
         request: &ForwardRequest,
     ) -> Result<&'m NamespaceInfo, Relayed> {
-        if !map.level.has(Feature::Forwarding) {
-            return Err(Relayed::Refused("it is below format level 5: upgrade it".into()));
-        }
-        if !map.peer(peer).is_some_and(|peer| peer.counts()) {
-            return Err(unavailable("it has fenced this cluster"));
-        }
         let info = map.namespace_named(&request.namespace).filter(|info| !info.is_staging());
         let info = info.ok_or_else(|| unavailable("it lacks the namespace"))?;
         match self.routes.home_and_writability(map, info) {
@@ -197,7 +213,10 @@ fn checked_first(frame: &Frame) -> Result<&ForwardRequest, Relayed> {
     let first = frame.requests.first().filter(|first| {
         frame.requests.iter().all(|it| {
             (&it.namespace, it.home) == (&first.namespace, first.home)
-                && (frame.hold_ms.is_some() || !it.steps.iter().any(Step::writes))
+                && match frame.detour {
+                    Some(_) => frame.hold_ms.is_none(),
+                    None => frame.hold_ms.is_some() || !it.steps.iter().any(Step::writes),
+                }
         })
     });
     first.ok_or_else(|| Relayed::Refused("it cannot accept these requests in one frame".into()))

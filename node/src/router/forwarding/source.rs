@@ -1,8 +1,7 @@
-//! Decides where a forwarding port reads: in this cluster, unless that has no whole copy.
-//!
-//! The home is read only by a cluster whose rejoin has begun. Before that, a wiped cluster may have
-//! no users, and would serve the home's data without a password.
+//! Decides where a forwarding port reads: in this cluster, unless that has no whole copy or the
+//! node is on a `detour`.
 
+use super::loading;
 use crate::router::{Router, RoutingTable};
 use crate::server::discovery::Writability;
 use crate::server::forwarding::ReadSource;
@@ -11,7 +10,7 @@ use flotilla_group::replica::Group;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::features::Feature;
-use flotilla_topology::ids::{GroupId, Incarnation, NamespaceId};
+use flotilla_topology::ids::{GroupId, NamespaceId};
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,11 +18,22 @@ use tokio::time::timeout;
 
 /// How long a leader may take to say whether its group is filled. Without one, reads fail anyway.
 const ASK_TIME_MAX: Duration = Duration::from_secs(5);
+const NO_COPY: &str = "this cluster has no whole copy of the namespace yet";
 
 /// The namespaces that this cluster is known to have received from a peer. Only a wipe, which
 /// restarts the node, empties such a copy again.
 #[derive(Default)]
 pub(super) struct Filled(RwLock<BTreeSet<NamespaceId>>);
+
+/// What the port may do with this cluster's copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OwnCopy {
+    Usable,
+    /// The home is read while it answers.
+    Stale,
+    /// It is empty or loading, or may lack writes that this port has acknowledged.
+    Lacking,
+}
 
 /// Whether a replica has all that some peer had at some time.
 fn is_filled(group: &Group) -> bool {
@@ -46,6 +56,7 @@ impl Router {
         let forwarding = &self.routes.forwarding;
         let Some(map) = self.routes.map() else { return true };
         match map.home_of(namespace) {
+            _ if forwarding.detours.get(namespace).is_some() => false,
             None => !forwarding.options().needs_home,
             Some(_) if self.routes.is_loading(&map, namespace) => false,
             Some(_) => forwarding.filled.0.read().contains(&namespace),
@@ -56,7 +67,6 @@ impl Router {
         let routes = &*self.routes;
         let Some(map) = routes.map() else { return ReadSource::Local };
         let Some(info) = map.namespace(namespace) else { return ReadSource::Local };
-        let loading = |cause: &str| Reply::error(format!("LOADING {cause} (see flotilla status)"));
         let Some((home, writability)) = routes.home_and_writability(&map, info) else {
             if !routes.forwarding.options().needs_home {
                 return ReadSource::Local;
@@ -64,16 +74,58 @@ impl Router {
             routes.forwarding.stats.note_obstacle(namespace, super::NO_HOME);
             return ReadSource::Nowhere(loading(super::NO_HOME));
         };
-        if !routes.is_loading(&map, namespace)
-            && (!routes.is_empty(&map, namespace).await || writability == Writability::Here)
-        {
-            return ReadSource::Local;
-        }
-        let refusal = loading("this cluster has no whole copy of the namespace yet");
-        let may_read_home = home.cluster != map.cluster
-            && map.incarnation > Incarnation(1)
+        let is_in_reach = home.cluster != map.cluster
+            && routes.peer_nodes.answers(home.cluster)
             && self.can_read_home(namespace);
-        if may_read_home { ReadSource::Home(refusal) } else { ReadSource::Nowhere(refusal) }
+        match self.copy_in(&map, namespace, writability).await {
+            OwnCopy::Usable => ReadSource::Local,
+            OwnCopy::Stale => ReadSource::Home(None),
+            OwnCopy::Lacking
+                if is_in_reach || routes.forwarding.detours.get(namespace).is_some() =>
+            {
+                // A client would resend the writes beside it after -LOADING.
+                ReadSource::Home(Some(match routes.forwarding.options().while_returning {
+                    true => {
+                        Reply::error(format!("TRYAGAIN not read: {NO_COPY} (see flotilla status)"))
+                    }
+                    false => loading(NO_COPY),
+                }))
+            }
+            OwnCopy::Lacking => ReadSource::Nowhere(loading(NO_COPY)),
+        }
+    }
+
+    /// The state of this cluster's copy of a namespace that has a home.
+    pub(super) async fn copy_in(
+        &self,
+        map: &ClusterMap,
+        namespace: NamespaceId,
+        writability: Writability,
+    ) -> OwnCopy {
+        let routes = &*self.routes;
+        let is_open_home = writability == Writability::Here && !routes.is_loading(map, namespace);
+        let lacks_copy = routes.lacks_copy(map, namespace).await && !is_open_home;
+        match routes.forwarding.detours.get(namespace) {
+            _ if lacks_copy => OwnCopy::Lacking,
+            Some(detour) if detour.owed.is_some() => OwnCopy::Lacking,
+            Some(_) => OwnCopy::Stale,
+            None => OwnCopy::Usable,
+        }
+    }
+
+    /// Whether writes go to the home without a hold, given that the copy is not usable.
+    pub(super) fn writes_unheld(&self, namespace: NamespaceId) -> bool {
+        let forwarding = &self.routes.forwarding;
+        forwarding.options().while_returning
+            && forwarding.detours.get(namespace).is_none_or(|it| !it.is_following)
+            && self.can_read_home(namespace)
+    }
+
+    /// Whether only the home can tell that a key is ready for a blocked pop.
+    pub(in crate::router) async fn pops_unheld(&self, namespace: NamespaceId) -> bool {
+        self.routes.forwarding.options().while_returning
+            && !self.has_whole_copy(namespace)
+            && matches!(self.find_source(namespace).await, ReadSource::Home(_))
     }
 
     /// Whether every linked cluster takes requests that only read.
@@ -88,8 +140,13 @@ impl RoutingTable {
         self.common_policy().loading && map.policy(namespace).loading
     }
 
-    /// Whether a group of the namespace is known to have received no copy yet.
-    async fn is_empty(&self, map: &ClusterMap, namespace: NamespaceId) -> bool {
+    /// Whether the namespace is loading, or a group is known to have received no copy yet.
+    pub(super) async fn lacks_copy(&self, map: &ClusterMap, namespace: NamespaceId) -> bool {
+        if self.is_loading(map, namespace) {
+            return true;
+        } else if self.forwarding.filled.0.read().contains(&namespace) {
+            return false;
+        }
         let groups = Vec::from_iter(map.groups_of(namespace).map(|it| it.id));
         for group in groups.iter().filter(|_| !map.peers.is_empty()) {
             match self.is_group_filled(map, *group).await {

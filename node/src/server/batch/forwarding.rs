@@ -5,9 +5,9 @@
 //! sub-batch unless the connection has to act on its result.
 //!
 //! Reads go to the home too while this cluster has no whole copy. So do those of a connection that
-//! watches a key with an expiry: by this cluster's clock, a lock that the home holds may be gone.
+//! watches a key with an expiry, because the two clocks may disagree on whether a lock is held.
 
-use super::{Batch, Slot};
+use super::{Batch, Slot, within_deadline};
 use crate::server::backend::SessionView;
 use crate::server::batch_limits::{BatchLimits, Executed};
 use crate::server::forwarding::{
@@ -21,7 +21,12 @@ use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A command may belong to the same pipeline as a write that was answered this long before.
+const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(5);
+const LOADING: &[u8] = b"LOADING";
 
 /// What the next request to the home needs besides the commands of the sub-batch.
 #[derive(Default)]
@@ -77,8 +82,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     /// Whether [`Batch::goes_home`] is known to say no.
     #[inline]
     pub(super) fn reads_locally(&self, view: SessionView) -> bool {
-        !self.session.transaction.watches_an_expiry()
-            && self.session.shared.forwarder().reads_locally(view.namespace)
+        !self.watches_an_expiry() && self.session.shared.forwarder().reads_locally(view.namespace)
+    }
+
+    fn watches_an_expiry(&self) -> bool {
+        let pending = &self.session.transaction;
+        pending.has_watches()
+            && (self.session.forwarded.watches_an_expiry || pending.watches_an_expiry())
+    }
+
+    /// The reply to a read that this cluster alone can answer, if it must not.
+    pub(super) async fn refusal_of_local_read(&mut self, view: SessionView) -> Option<Reply> {
+        match self.session.is_forwarding() && !self.reads_locally(view) {
+            true => Box::pin(self.goes_home(view, false)).await.err(),
+            false => None,
+        }
+    }
+
+    /// Keeps `-LOADING` out of a pipeline that writes, because redis-py would send all of it again.
+    /// After a write the read gets another error, and before one the write is refused too.
+    fn refuse_read(&mut self, reply: Reply) -> Reply {
+        let Reply::Error(line) = &reply else { return reply };
+        let Some(cause) = line.strip_prefix(LOADING) else { return reply };
+        let forwarded = &mut self.session.forwarded;
+        if forwarded.written.is_some_and(|at| at + PIPELINE_PAUSE_MAX > self.started) {
+            return Reply::error([b"TRYAGAIN not read:", cause].concat());
+        }
+        forwarded.refused_read = Some(Box::new((self.started, reply.clone())));
+        reply
     }
 
     /// Whether reads go to the home, or the reply to each. `are_portable` says that they can.
@@ -90,25 +121,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         };
         match source {
             ReadSource::Local => Ok(are_portable
-                && self.session.transaction.watches_an_expiry()
+                && self.watches_an_expiry()
                 && forwarder.may_read_at_home(view.namespace)),
             // Invalidations come from the local copy.
             ReadSource::Home(_) if are_portable && self.session.pushes.is_none() => Ok(true),
-            ReadSource::Home(refusal) | ReadSource::Nowhere(refusal) => {
-                self.session.refused_read = Some(Box::new((self.started, refusal.clone())));
-                Err(refusal)
+            ReadSource::Home(None) => Ok(false),
+            ReadSource::Home(Some(refusal)) | ReadSource::Nowhere(refusal) => {
+                Err(self.refuse_read(refusal))
             }
         }
     }
 
-    /// The reply to writes that follow a refused read. They must not wait and then succeed: after
-    /// `-LOADING`, redis-py sends the whole pipeline again.
+    /// The reply to writes that follow a refused read. They must not wait and then succeed.
     async fn refusal_of_writes(&mut self, view: SessionView) -> Option<Reply> {
-        match self.session.refused_read.take()? {
+        match self.session.forwarded.refused_read.take()? {
             refused if refused.0 == self.started => {
-                Some(self.session.refused_read.insert(refused).1.clone())
+                Some(self.session.forwarded.refused_read.insert(refused).1.clone())
             }
-            _ => self.goes_home(view, false).await.err(),
+            _ => self
+                .goes_home(view, false)
+                .await
+                .err()
+                .filter(|_| self.session.forwarded.refused_read.is_some()),
         }
     }
 
@@ -253,9 +287,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     ) -> Result<Vec<Watch>, Reply> {
         let mut done = self.forward(view, vec![Step::Watch(keys.clone())], false).await;
         if !self.session.transaction.has_watches() {
-            self.session.watched_home = done.home;
+            self.session.forwarded.watched_home = done.home;
+            self.session.forwarded.watches_an_expiry = false;
         }
-        watches_in(done.replies.swap_remove(0), keys)
+        let watches = watches_in(done.replies.swap_remove(0), keys.clone())?;
+        let has_expiry = |all: &[Watch]| all.iter().any(|it| it.since.end_ms != 0);
+        // A key that has expired at the home may still be here.
+        if done.is_forwarded && !has_expiry(&watches) && self.reads_locally(view) {
+            let here = self.session.shared.backend.clone().watch(view, keys);
+            let here = within_deadline(self.deadline(), here, false).await.flatten();
+            self.session.forwarded.watches_an_expiry |= !here.is_ok_and(|all| !has_expiry(&all));
+        } else if done.is_forwarded {
+            self.session.forwarded.watches_an_expiry = true;
+        }
+        Ok(watches)
     }
 
     async fn forward(
@@ -267,7 +312,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if !is_read && let Some(refusal) = self.refusal_of_writes(session).await {
             let (replies, unapplied) = (vec![refusal; steps.len()], (0..steps.len()).collect());
             self.outgoing.deleter = None;
-            return HomeReplies { replies, home: None, unapplied };
+            return HomeReplies { replies, home: None, is_forwarded: false, unapplied };
         }
         let memory = Some(self.socket.replies.clone());
         let mut limits = BatchLimits::of_writes(session.reply_bytes_max, memory);
@@ -276,15 +321,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             session,
             is_blocking: matches!(&steps[..], [Step::Command(only)] if only.may_block()),
             is_read,
+            needs_home_clock: self.watches_an_expiry(),
             steps,
             limits,
             deadline: self.deadline(),
-            watched_home: self.session.watched_home,
+            watched_home: self.session.forwarded.watched_home,
             deleter: self.outgoing.deleter.take_if(|_| !is_read),
             stop: Some(self.stop.clone()),
         };
         let executing = self.session.shared.forwarder().clone().execute_at_home(request);
-        let done = self.watching(executing, self.is_single).await;
+        let mut done = self.watching(executing, self.is_single).await;
+        if is_read {
+            done.replies = done.replies.into_iter().map(|it| self.refuse_read(it)).collect();
+        } else if done.unapplied.len() < done.replies.len() {
+            self.session.forwarded.written = Some(Instant::now());
+        }
         if self.session.presence.has_closed() && done.replies.iter().any(Reply::is_try_again) {
             self.end = Some(End::Closing); // the rest of the pipeline would follow a gap
         }

@@ -1,7 +1,7 @@
 //! Passes an `FT.*` command to the backend, together with the rights that limit its results.
 
 use super::Batch;
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
@@ -11,8 +11,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if writes {
             self.note_write();
         }
+        let reads_keys = command.spec.id == Id::FtSearch;
         let reply = match self.session.view() {
             Err(reply) => reply,
+            Ok(view) if reads_keys && let Some(reply) = self.refusal_of_local_read(view).await => {
+                reply
+            }
             Ok(view) => {
                 let rights = self.session.login.account().user.rights().to_wire();
                 let backend = self.session.shared.backend.clone();

@@ -113,8 +113,10 @@ pub fn merged(
 /// The mesh version of `new`, which follows `old`.
 pub fn mesh_version(old: &Durable, new: &Durable) -> u64 {
     let mesh = |durable: &Durable| {
-        let spared = |id| durable.peers[&id].spared.clone();
-        Vec::from_iter(durable.present_peers().map(|it| (it.id, it.standing, spared(it.id))))
+        Vec::from_iter(durable.present_peers().map(|it| {
+            let PeerRecord { spared, may_return, .. } = &durable.peers[&it.id];
+            (it.id, it.standing, spared.clone(), *may_return && !it.counts())
+        }))
     };
     let (before, now) = (mesh(old), mesh(new));
     // A store from before there were versions has peers and no version.
