@@ -2,10 +2,12 @@
 //!
 //! Latency is that of one client, beside an echo at the same time. A round has few writes, so their
 //! quantiles are taken over all rounds. The GETs use two ports of one node, in alternating order.
+//! The CPU time of a SET is that of all nodes and syncers, until the peer has it.
 
 use super::super::case::{Case, Command};
 use super::super::load::{Measured, Target};
 use super::echo::echo;
+use super::linked::cpu_of;
 use super::{Bound, Figure, Linked, Method, case, per_second, plain, quantile, settle, turns};
 use anyhow::Result;
 
@@ -15,6 +17,11 @@ const EXTRA_MS_MAX: f64 = 15.0;
 const ROUND_TRIPS_MAX: f64 = 1.5;
 /// The target for reads: the rate of the plain port, within the noise of a round.
 const GET_RATIO_MIN: f64 = 0.9;
+/// The targets for many connections: the share of the rate that the round trip allows, the CPU time
+/// as a multiple of a SET at the home, and the factor for ten times the partitions.
+const RATE_SHARE_MIN: f64 = 0.85;
+const CPU_RATIO_MAX: f64 = 2.0;
+const PARTITIONS_RATIO_MAX: f64 = 1.5;
 const ONE_SET: Case = Case { command: Command::Set, connections: 1, pipeline: 1 };
 const PIPELINE: Case = Case { pipeline: 100, ..ONE_SET };
 const MANY_CLIENTS: Case = Case { connections: 200, ..ONE_SET };
@@ -29,16 +36,48 @@ pub async fn forwarding(method: &Method, linked: &Linked, address: &str) -> Resu
     settle(&nodes.map(|node| node.pid).collect::<Vec<_>>()).await?;
     let mut figures = latencies(method, linked, &port).await?;
 
-    let [gets, local] =
-        rates(method, linked, [&port, &peer.target()], case(Command::Get, 1)).await?;
-    let get = Figure::beside("get", "GET/s", &gets, ("plain port", &local));
+    let ports = [(linked, &port), (linked, &peer.target())];
+    let [gets, local] = alternate(method, ports, case(Command::Get, 1)).await?;
+    let get = Figure::beside("get", "GET/s", &gets.rates, ("plain port", &local.rates));
     figures.push(get.with_target(Bound::RatioAtLeast(GET_RATIO_MIN)));
 
-    let [sets, home] =
-        rates(method, linked, [&port, &linked.source.target()], MANY_CLIENTS).await?;
-    let name = format!("SET/s, {} connections", MANY_CLIENTS.connections);
-    figures.push(Figure::beside("set", name, &sets, (AT_HOME, &home)));
+    let ports = [(linked, &port), (linked, &linked.source.target())];
+    let [sets, home] = alternate(method, ports, MANY_CLIENTS).await?;
+    let connections = MANY_CLIENTS.connections;
+    let name = format!("SET/s, {connections} connections");
+    figures.push(Figure::beside("set", name, &sets.rates, (AT_HOME, &home.rates)));
+    let between = (&*peer.name, &*linked.source.name);
+    let echoes = echo(&linked.relay, between, method.config.duration).await?;
+    let limit = quantile(&echoes.round_trip, 0.5).map(|ms| connections as f64 * 1e3 / ms);
+    let limits = Vec::from_iter(sets.rates.iter().filter_map(|_| limit));
+    let share =
+        Figure::beside("set_limit", "the same", &sets.rates, ("one per round trip", &limits));
+    figures.push(share.with_target(Bound::RatioAtLeast(RATE_SHARE_MIN)));
+    let cpu =
+        Figure::beside("set_cpu", "its CPU us per SET", &sets.cpu_us, (AT_HOME, &home.cpu_us));
+    figures.push(cpu.with_target(Bound::RatioAtMost(CPU_RATIO_MAX)));
     Ok(figures)
+}
+
+/// Compares two deployments, the first of which has more partitions. Each is given as for
+/// [`forwarding`].
+#[doc(hidden)]
+pub async fn forwarding_by_partitions(
+    method: &Method,
+    [many, few]: [(&Linked, &str); 2],
+) -> Result<Figure> {
+    let ports = [(many.0, &plain(many.1)), (few.0, &plain(few.1))];
+    for (linked, port) in ports {
+        // The first writes wait until the peer follows its home.
+        linked.drain().await?;
+        method.closed(port, ONE_SET).await?;
+    }
+    let [with_many, with_few] = alternate(method, ports, MANY_CLIENTS).await?;
+    let name = format!("CPU us per SET, one node with {} partitions", many.0.groups.len());
+    let control = format!("{} partitions", few.0.groups.len());
+    let figure =
+        Figure::beside("set_cpu_partitions", name, &with_many.cpu_us, (&control, &with_few.cpu_us));
+    Ok(figure.with_target(Bound::RatioAtMost(PARTITIONS_RATIO_MAX)))
 }
 
 fn latency_ms(load: &Measured, share: f64) -> f64 {
@@ -98,22 +137,37 @@ async fn latencies(method: &Method, linked: &Linked, port: &Target) -> Result<Ve
     Ok(figures)
 }
 
-/// Operations per second in each round, on the forwarding port and on its control.
-async fn rates(
+/// One value for each round.
+#[derive(Default)]
+struct Rounds {
+    rates: Vec<f64>,
+    cpu_us: Vec<f64>,
+}
+
+/// Runs a load on a port and on its control in turn.
+async fn alternate(
     method: &Method,
-    linked: &Linked,
-    targets: [&Target; 2],
+    ports: [(&Linked, &Target); 2],
     case: Case,
-) -> Result<[Vec<f64>; 2]> {
-    let mut rates: [Vec<f64>; 2] = Default::default();
+) -> Result<[Rounds; 2]> {
+    let mut all: [Rounds; 2] = Default::default();
     for round in 0..method.config.rounds {
-        for turn in turns(round, targets.len()) {
-            let rate = per_second(&method.closed(targets[turn], case).await?);
-            let port = ["forwarding", "plain"][turn];
-            (method.progress)(&format!("round {} {case} {port} port: {rate:.0}/s", round + 1));
-            rates[turn].push(rate);
+        for turn in turns(round, ports.len()) {
+            let (linked, target) = ports[turn];
+            let before = cpu_seconds(linked)?;
+            let measured = method.closed(target, case).await?;
             linked.drain().await?;
+            let cpu_us = (cpu_seconds(linked)? - before) * 1e6 / measured.operations as f64;
+            let (rate, port) = (per_second(&measured), ["forwarding port", "control"][turn]);
+            (method.progress)(&format!("round {} {case} {port}: {rate:.0}/s", round + 1));
+            all[turn].rates.push(rate);
+            all[turn].cpu_us.push(cpu_us);
         }
     }
-    Ok(rates)
+    Ok(all)
+}
+
+fn cpu_seconds(linked: &Linked) -> Result<f64> {
+    let regions = linked.peers.iter().chain([&linked.source]);
+    regions.map(|region| Ok(cpu_of(region)?.iter().sum::<f64>())).sum()
 }

@@ -96,7 +96,7 @@ fn cpu_seconds(source: &Region, peers: &[Region]) -> Result<[f64; 5]> {
 }
 
 /// CPU seconds of a cluster's nodes, and of its syncers.
-fn cpu_of(region: &Region) -> Result<[f64; 2]> {
+pub(super) fn cpu_of(region: &Region) -> Result<[f64; 2]> {
     let nodes = region.nodes.iter().map(|node| usage::seconds_of(node.pid));
     let syncers = region.syncers.iter().map(|syncer| usage::seconds_of(syncer.pid));
     Ok([nodes.sum::<Result<f64>>()?, syncers.sum::<Result<f64>>()?])

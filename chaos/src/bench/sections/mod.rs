@@ -46,7 +46,7 @@ mod ycsb;
 pub use catch_up::{catch_up, catch_up_from_log};
 pub use clusters::{Linked, Region, Syncer};
 pub use figure::{Bound, Figure};
-pub use forwarding::forwarding;
+pub use forwarding::{forwarding, forwarding_by_partitions};
 pub use growth::growth;
 pub use idle::idle;
 pub use ingest::ingest;

@@ -9,7 +9,7 @@ use crate::exit::Exit;
 use crate::lab::world::has_forwarding_port;
 use clap::ValueEnum;
 use flotilla_chaos::bench::Config;
-use flotilla_chaos::bench::sections::{self, Figure, Method, Section, Selection, Store};
+use flotilla_chaos::bench::sections::{self, Figure, Linked, Method, Section, Selection, Store};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -481,17 +481,43 @@ impl<'a> Run<'a> {
         section
     }
 
+    /// Starts two clusters, of which the first is the home. Also returns the second's forwarding port.
+    async fn start_forwarding(
+        &self,
+        mut spec: DemoSpec,
+        datacenters: &[&str],
+    ) -> anyhow::Result<(Clusters, Linked, String)> {
+        (spec.mode, spec.options.forwarding) = (Mode::Async, true);
+        let clusters = self.start_with(spec, &datacenters[..2], RTT).await?;
+        let words = ["namespace", "home", "default", datacenters[0]];
+        clusters
+            .run(&self.method.config.flotilla, &words, &self.dir.join("forwarding.json"))
+            .await?;
+        let linked = clusters.linked().await?;
+        let address = clusters.forwarding_address(&linked.peers[0].nodes[0].name)?;
+        Ok((clusters, linked, address))
+    }
+
     async fn forwarding(&self) -> anyhow::Result<Section> {
-        let mut spec = DemoSpec { mode: Mode::Async, ..self.spec() };
-        spec.options.forwarding = true;
-        let clusters = self.start_with(spec, &DATACENTERS[..2], RTT).await?;
-        let (config, state) = (&self.method.config, self.dir.join("forwarding.json"));
+        let config = &self.method.config;
+        let with_partitions = |count, datacenters| {
+            let mut spec = DemoSpec { nodes: Some(1), ..self.spec() };
+            spec.options.partitions = Some(count);
+            Box::pin(self.start_forwarding(spec, datacenters))
+        };
         let figures = async {
-            let words = ["namespace", "home", "default", DATACENTERS[0]];
-            clusters.run(&config.flotilla, &words, &state).await?;
-            let linked = clusters.linked().await?;
-            let address = clusters.forwarding_address(&linked.peers[0].nodes[0].name)?;
-            sections::forwarding(&self.method, &linked, &address).await
+            let (clusters, linked, address) =
+                Box::pin(self.start_forwarding(self.spec(), &DATACENTERS)).await?;
+            let figures = sections::forwarding(&self.method, &linked, &address).await;
+            clusters.stop().await;
+            let mut figures = figures?;
+            let many = with_partitions(160, &DATACENTERS[..]).await?;
+            let few = with_partitions(16, &DATACENTERS[1..]).await?;
+            let both = [(&many.1, &*many.2), (&few.1, &*few.2)];
+            let figure = sections::forwarding_by_partitions(&self.method, both).await;
+            tokio::join!(many.0.stop(), few.0.stop());
+            figures.push(figure?);
+            Ok(figures)
         };
         let description = format!(
             "Two clusters of 3 nodes, with a round trip of {RTT:?}; {} keys loaded. The first is \
@@ -499,9 +525,7 @@ impl<'a> Run<'a> {
             config.keys
         );
         let name = word(Name::Forwarding);
-        let section = Section::measure(config, [&name, "", &description], Box::pin(figures)).await;
-        clusters.stop().await;
-        section
+        Section::measure(config, [&name, "", &description], Box::pin(figures)).await
     }
 
     async fn stretched(&self) -> anyhow::Result<Section> {
