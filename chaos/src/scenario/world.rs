@@ -166,6 +166,10 @@ pub trait World: Send + Sync {
     /// their data.
     fn begin_life(&self, cluster: &str, empty: bool) -> Result<()>;
 
+    /// Whether its nodes have `forwarding_while_returning` and a short `forwarding_wait`.
+    fn has_forwarding_options(&self) -> bool {
+        false
+    }
     /// `host:port` of a node's forwarding port, if it has one.
     fn forwarding_address(&self, _node: &str) -> Option<String> {
         None

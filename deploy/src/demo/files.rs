@@ -318,6 +318,10 @@ impl Writer<'_> {
         if let Some(address) = node.forwarding {
             config["forwarding_port"] = json!(address.port());
         }
+        if options.forwarding_options {
+            config["forwarding_while_returning"] = json!(true);
+            config["forwarding_wait"] = json!("4500ms");
+        }
         if options.cluster_follows_home {
             config["cluster_follows_home"] = json!(true);
         }

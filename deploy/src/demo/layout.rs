@@ -104,6 +104,8 @@ pub struct ClusterOptions {
     pub sentinel: bool,
     /// Whether nodes have a forwarding port, which is reserved in the same way.
     pub forwarding: bool,
+    /// Whether that port writes while its region returns, and waits only briefly in an outage.
+    pub forwarding_options: bool,
     /// Whether the cluster ports redirect clients to a namespace's home.
     pub cluster_follows_home: bool,
     /// Whether other machines reach the clients' ports and the dashboards: see `bind`.

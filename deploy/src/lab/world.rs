@@ -126,6 +126,10 @@ impl World for DemoWorld {
         members_of(&self.fleet.current())
     }
 
+    fn has_forwarding_options(&self) -> bool {
+        self.fleet.layout.options.forwarding_options
+    }
+
     fn forwarding_address(&self, node: &str) -> Option<String> {
         let layout = self.fleet.current();
         let mut nodes = layout.clusters.iter().flat_map(|cluster| &cluster.nodes);

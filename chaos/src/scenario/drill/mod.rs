@@ -201,8 +201,7 @@ impl<'a> Drill<'a> {
     /// Returns whether the regions became healthy again.
     async fn operate_under_load(&self) -> bool {
         let clients = self.copies().map(|(region, namespace)| self.keep_writing(region, namespace));
-        let forwarders =
-            self.copies().map(|(region, namespace)| self.keep_forwarding(region, namespace));
+        let forwarders = self.forwarding_clients().map(|client| self.keep_forwarding(client));
         let operator = async {
             sleep(WARM_UP).await;
             self.check(SERVES, self.take_steps(&self.plan.steps, false).await)

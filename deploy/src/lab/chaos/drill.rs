@@ -41,7 +41,7 @@ pub(super) async fn run(
             true => DrillPlan::mixed(seed, selection),
             false => selection.unwrap_or(DrillSelection::Procedures).plan(seed),
         };
-        let verdict = run_plan(args, &plan, &dir, stop, &mut compared).await?;
+        let verdict = run_plan(args, (&plan, seed), &dir, stop, &mut compared).await?;
         if verdict == Verdict::Passed {
             coverage.add(&plan);
         }
@@ -71,7 +71,7 @@ fn selection(args: &ChaosArgs) -> Option<DrillSelection> {
 
 async fn run_plan(
     args: &ChaosArgs,
-    plan: &DrillPlan,
+    (plan, seed): (&DrillPlan, u64),
     dir: &Path,
     stop: &mut Stop,
     compared: &mut Comparison,
@@ -84,6 +84,7 @@ async fn run_plan(
         options: ClusterOptions {
             partitions: Some(PARTITIONS),
             forwarding: has_forwarding_port(args.program.as_deref()),
+            forwarding_options: args.program.is_none() && seed % 2 == 1,
             ..ClusterOptions::default()
         },
         // Commands run in the drill's directory.

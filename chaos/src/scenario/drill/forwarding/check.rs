@@ -6,7 +6,7 @@
 //!   once. No accident excuses any of this.
 //! * `last_copy_survives` and `acked_survives`: as for writes on the plain port. A write from a
 //!   standby is in two regions, so no wipe excuses its loss. If there are only two, it counts as
-//!   confirmed by `WAITDC`.
+//!   confirmed by `WAITDC`. One from a returning region is only as safe as a write at the home.
 
 use crate::checkers::{Violation, exactly_once};
 use crate::resp::Value;
@@ -63,6 +63,8 @@ pub(crate) struct Attempt {
     pub outcome: Outcome,
     /// The client's region was a standby both before and after.
     pub from_standby: bool,
+    /// Its reply has waited for its own region, which a returning one may skip.
+    pub is_held: bool,
     /// The key's value in that region right after the reply. A missing key counts as 0.
     pub read_back: Option<i64>,
     /// Its value in each region in the end.
@@ -80,6 +82,7 @@ impl Attempt {
             write: Write { region, namespace, tag, key, counter: 1, sent, at, confirmed: false },
             outcome: Outcome::Unknown,
             from_standby: false,
+            is_held: true,
             read_back: None,
             finals: Vec::new(),
             is_saved: false,
@@ -87,7 +90,7 @@ impl Attempt {
         }
     }
 
-    fn is_acknowledged(&self) -> bool {
+    pub(super) fn is_acknowledged(&self) -> bool {
         matches!(self.outcome, Outcome::Acknowledged(_))
     }
 
@@ -108,7 +111,11 @@ impl Attempt {
     /// The write on a plain port that would be as safe.
     fn as_plain(&self, history: &History, regions: &[Name]) -> Write {
         let mut write = self.write.clone();
-        if self.from_standby {
+        if !self.is_held {
+            // Its client cannot tell which region was the home.
+            let destroyed = history.destroyed.iter().find(|it| write.sent <= it.until);
+            write.region = destroyed.map_or(SOME_PEER, |it| it.region);
+        } else if self.from_standby {
             (write.region, write.confirmed) = match *regions {
                 [first, second] => (if first == write.region { second } else { first }, true),
                 _ => (SOME_PEER, false),
