@@ -163,7 +163,8 @@ impl ChangeCapture {
         if own {
             self.at.closed = self.at.closed.max(entry.header.last);
             to.evaluated_ms = entry.header.last.hlc.ms();
-            to.urgent = entry.ops.is_empty(); // a tick: peers wait for its timestamp
+            // Peers wait for the timestamp of a tick, and marks for that of any write.
+            to.urgent = entry.ops.is_empty() || entry.header.slots.is_some();
         }
         let mut moved = false;
         for op in &entry.ops {

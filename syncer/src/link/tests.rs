@@ -15,6 +15,7 @@ use crate::process::config::MEMORY_DEFAULT;
 use crate::route::Route;
 use crate::wire::{Batch, Hello, LINK_VERSION, Message};
 use bytes::Bytes;
+use flotilla_group::messages::relay::Relayed;
 use flotilla_group::messages::sync::{
     Answer, BatchResult, CursorsAnswer, LeaderIs, RemoteAnswer, RemoteBatch, RemoteEffect,
 };
@@ -223,6 +224,12 @@ fn dial(tls: &Tls, to: SocketAddr, rtt_ms: f64) -> watch::Receiver<LinkStatus> {
 
 /// Dials the addresses in this order.
 fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkStatus> {
+    let (status, link) = watch::channel(LinkStatus::Down(String::new()));
+    tokio::spawn(Arc::new(dialer(tls, to, rtt_ms)).run(status));
+    link
+}
+
+fn dialer(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> Dialer {
     let mut syncers: Vec<_> = to.iter().map(SocketAddr::to_string).collect();
     syncers.rotate_right(first_turn(tls.identity()) % to.len());
     let peer = PeerCluster {
@@ -233,17 +240,14 @@ fn dial_all(tls: &Tls, to: &[SocketAddr], rtt_ms: f64) -> watch::Receiver<LinkSt
         ..PeerCluster::default()
     };
     let cluster = tls.identity().cluster;
-    let dialer = Dialer {
+    Dialer {
         limiter: None,
         homes: Box::new(|| Box::new(drop)),
         endpoint: transport::endpoint("127.0.0.1:0".parse().unwrap(), tls, MEMORY_DEFAULT).unwrap(),
         tls: tls.clone(),
         hello: Box::new(move || hello(cluster)),
         peer: watch::channel(peer).1,
-    };
-    let (status, link) = watch::channel(LinkStatus::Down(String::new()));
-    tokio::spawn(Arc::new(dialer).run(status));
-    link
+    }
 }
 
 async fn up(link: &mut watch::Receiver<LinkStatus>) -> Arc<Link> {
@@ -261,6 +265,22 @@ async fn refused(link: &mut watch::Receiver<LinkStatus>) -> String {
     };
     let wait = link.wait_for(|status| reason(status).is_some());
     reason(&tokio::time::timeout(Duration::from_secs(20), wait).await.unwrap().unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_peer_may_be_a_guest_that_only_forwards_requests() {
+    let ca = authority();
+    let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
+    let sink = Sink { knows: EAST, fenced: Mutex::new(Some("fenced".into())), ..Sink::default() };
+    let west = [listen(&tls(WEST), Arc::new(sink))];
+    assert!(dialer(&tls(ClusterId(3)), &west, 10.0).visit(0).await.is_err());
+    let (link, lost) = dialer(&tls(EAST), &west, 10.0).visit(0).await.unwrap();
+    let answer = super::relay::ask(&link, "request".into()).await;
+    assert!(matches!(answer, Relayed::Answered(_)), "{answer:?}");
+    let (mut send, _receive) = link.connection.open_bi().await.unwrap();
+    send.write_all(&Message::AskMarks { namespace: "default".into() }.encode()).await.unwrap();
+    let cause = lost.await.to_string();
+    assert!(cause.contains("may only forward"), "{cause}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,7 +2,8 @@
 //! other clusters' writes (see `sync::receipts`).
 //!
 //! If there was a write since the last request for a mark, the leader commits an entry that is
-//! shipped at once.
+//! shipped at once, with the history's id. From format level 6 every write is shipped at once, so
+//! one such entry a second is enough.
 
 use crate::leader::Work;
 use crate::messages::marks::{Arrival, ArrivalRequest, POLL_MAX};
@@ -14,12 +15,15 @@ use crate::sync::{incarnation, receipts, rollback_detection};
 use flotilla_base::clock;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::api::GroupSafeTime;
+use flotilla_topology::features::Feature;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
+/// From format level 6, the least time between two announcements.
+const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 /// A poll pauses for this fraction of its age after each check, so that thousands of polls do not
 /// each read a row for every entry of a busy group.
 const PAUSE_DIVISOR: u32 = 16;
@@ -46,12 +50,16 @@ impl Group {
         }
         let written = self.applied().own.hlc;
         // The last write may be one that ships nothing, and peers may not know the history's id.
-        if *self.announced.lock() < Some(written) {
+        let ships_writes = self.policy.get().level.has(Feature::ForwardFrames);
+        let is_announced = self.announced.lock().is_some_and(|(announced, at)| {
+            announced >= written || (ships_writes && at.elapsed() < ANNOUNCE_INTERVAL)
+        });
+        if !is_announced {
             if !self.commit_announcement().await {
                 return Ok(self.not_leader());
             }
             let mut announced = self.announced.lock();
-            *announced = (*announced).max(Some(written));
+            *announced = (*announced).max(Some((written, Instant::now())));
         }
         let history = self.with_view(rollback_detection::current_id)?;
         let (group, slots) = (self.context.group, self.context.slots);

@@ -144,8 +144,8 @@ pub struct Group {
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
-    /// The last write that this replica has followed with an announcement, see [`Group::mark`].
-    announced: Mutex<Option<flotilla_topology::stamp::Hlc>>,
+    /// The last write that this replica has followed with an announcement, and when: see [`Group::mark`].
+    announced: Mutex<Option<(flotilla_topology::stamp::Hlc, tokio::time::Instant)>>,
     messaging: Arc<feed::Messaging>,
     /// See [`Group::commands_served`].
     served: AtomicU64,
