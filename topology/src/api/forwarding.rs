@@ -24,6 +24,9 @@ pub struct ForwardingReport {
     /// The synced namespaces that the port has lately written locally, although others have a home.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub homeless: Vec<NamespaceId>,
+    /// The namespaces that the port reads at their homes, until this cluster has caught up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub detours: Vec<NamespaceId>,
 }
 
 /// Why the forwarded writes of a namespace keep failing or waiting.

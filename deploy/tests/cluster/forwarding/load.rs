@@ -55,12 +55,19 @@ fn a_write_to_a_busy_home_is_answered_before_redis_py_resends_it() {
     let _machine = alone();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms --set lua_time_limit=8s"));
     assign_home(&demo);
-    let (mut east, mut west) = (connect(&demo, "east"), connect(&demo, "west"));
+    let [mut east, clients @ ..] = ["east", "east", "west"].map(|region| connect(&demo, region));
     east.send_line("EVAL \"while true do end\" 1 busy");
-    eventually("the script holds up a write", || {
-        let (began, reply) = (Instant::now(), west.call("INCR count"));
-        assert!(began.elapsed() < Duration::from_secs(5), "{reply} after {:?}", began.elapsed());
-        ensure(reply.starts_with("UNKNOWN"), reply)
+    std::thread::scope(|scope| {
+        for mut client in clients {
+            scope.spawn(move || {
+                eventually("the script holds up a write", || {
+                    let (began, reply) = (Instant::now(), client.call("INCR count"));
+                    let took = began.elapsed();
+                    assert!(took < Duration::from_secs(5), "{reply} after {took:?}");
+                    ensure(reply.starts_with("UNKNOWN") && reply.contains("in time"), reply)
+                });
+            });
+        }
     });
     demo.stop();
 }

@@ -168,6 +168,40 @@ fn every_node_reads_a_write_that_its_region_has_not_received() {
 }
 
 #[test]
+fn a_restored_standby_reads_at_the_home_and_a_new_node_learns_of_its_writes() {
+    let _machine = busy();
+    let demo = Demo::start_colocated(&words(&format!("--nodes 3 --rtt 10ms {OPTIONS}")));
+    demo.moves_home(&words("namespace home 1 east"));
+    assign_home(&demo);
+    demo.copy_west();
+    demo.restart_west();
+    await_writes(&demo, "west");
+    assert_eq!(connect(&demo, "west").call("SET later 1"), "OK");
+    demo.restore_west();
+    demo.restart_west();
+    let mut west = connect(&demo, "west");
+    eventually("west reads at the home", || {
+        let reply = west.call("GET later");
+        ensure(reply == "1", reply)
+    });
+    demo.status_says("at the home until this cluster has rejoined");
+    await_writes(&demo, "west");
+    assert_eq!(pipelined(&mut west, "SET moved v; MOVE moved 1"), "OK; 1");
+
+    demo.ctl(&words("cut east west"));
+    ["kill", "wipe", "restart"].iter().for_each(|step| drop(demo.ctl(&[step, "west-n3"])));
+    for (node, read) in [(0, "SELECT 1; GET moved"), (2, "SELECT 0; GET probe")] {
+        let replies = eventually("the node serves", || {
+            let mut port = Connection::new(&demo.address("west", node, "forwarding"));
+            let replies = pipelined(&mut port, read);
+            ensure(replies.starts_with("OK"), &replies).map(|()| replies)
+        });
+        assert_begins(&replies, "OK; TRYAGAIN");
+    }
+    demo.stop();
+}
+
+#[test]
 fn a_region_that_an_operator_fences_or_that_has_lost_its_users_stays_refused() {
     let _machine = busy();
     let line =
@@ -190,9 +224,11 @@ fn a_region_that_an_operator_fences_or_that_has_lost_its_users_stays_refused() {
     };
     await_read("west");
     assert_eq!(demo.redis("east", 0).call(&["EXISTS", "stored"]), "0");
-    demo.ctl(&words("cut east west"));
-    await_read("nil");
-    demo.ctl(&["heal"]);
+    demo.ctl(&words("pause west-n1"));
+    let began = Instant::now();
+    assert_eq!(connect(&demo, "east").call("GET stored"), "nil", "the stale copy");
+    assert!(began.elapsed() < SERVED_WITHIN, "{:?}", began.elapsed());
+    demo.ctl(&words("resume west-n1"));
     await_writes(&demo, "east");
 
     assert_eq!(demo.redis("west", 0).call(&["ACL", "SETUSER", "app", "on", ">secret"]), "OK");

@@ -45,7 +45,7 @@ pub struct DetourNotice {
     pub namespace: NamespaceId,
     /// The assignment under which it was executed.
     pub home: Home,
-    /// Nothing was written yet. The sender only checks that the node answers.
+    /// Nothing was written yet. The sender only asks whether the node answers, and owes a detour.
     pub is_trial: bool,
 }
 

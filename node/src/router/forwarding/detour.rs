@@ -1,11 +1,12 @@
 //! A *detour*: the port uses the home in place of the local copy, until that has caught up.
 //!
-//! * A node takes one by itself when the home says that it has fenced this cluster and expects it
-//!   back. That detour also ends when the home stops answering, since the copy is only stale.
+//! * A node takes one by itself if its copy has gone back, or the home has fenced this cluster and
+//!   expects it back. That detour also ends when the home stops answering: the copy is only stale.
 //! * With `forwarding_while_returning`, the home takes writes that this cluster does not receive yet.
 //!   Their replies wait for a notice to every node instead of a hold. A node that has had one *owes*
 //!   a detour, also after a restart. It reads locally again only after a catch-up with the home that
 //!   began after its last notice. So every local connection still reads each acknowledged write.
+//! * A new or wiped node has missed the notices, so every node asks the others before its first read.
 //! * Writes are held again once a catch-up has succeeded, which ends the notices.
 
 use super::frames::Sent;
@@ -18,9 +19,10 @@ use flotilla_group::messages::sync::Answer;
 use flotilla_net::transport::{Class, kinds};
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
 use flotilla_topology::ids::{ClusterId, NamespaceId, Role};
+use flotilla_topology::regions::Defect;
 use futures::future::{join_all, try_join_all};
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -31,6 +33,10 @@ use tokio::time::timeout;
 
 /// How often detours are begun and ended.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// How long the home may take to answer in place of a stale copy.
+pub(super) const STALE_READ_MAX: Duration = Duration::from_secs(2);
+/// Stands for the assignment of a notice that this node has not seen, or has forgotten.
+const SOME_HOME: Home = Home { epoch: 0, cluster: ClusterId(0) };
 /// How long a node may take to answer a notice.
 const NOTICE_DEADLINE: Duration = Duration::from_secs(1);
 /// For this long after all nodes have answered, a write needs no trial notice.
@@ -51,6 +57,8 @@ pub(super) struct Detour {
 #[derive(Default)]
 pub(crate) struct Detours {
     all: RwLock<BTreeMap<NamespaceId, Detour>>,
+    /// The namespaces about which the other nodes were asked.
+    learned: RwLock<BTreeSet<NamespaceId>>,
     dir: OnceLock<PathBuf>,
     /// Held while a detour and its file change.
     changing: Mutex<()>,
@@ -62,8 +70,7 @@ impl Detours {
         for entry in std::fs::read_dir(self.dir.get_or_init(|| dir.to_owned()))? {
             let name = entry?.file_name();
             let id = name.to_str().and_then(|it| it.strip_prefix(FILE_PREFIX)?.parse().ok());
-            let any = Home { epoch: 0, cluster: ClusterId(0) };
-            let detour = Detour { owed: Some(any), ..Detour::default() };
+            let detour = Detour { owed: Some(SOME_HOME), ..Detour::default() };
             self.all.write().extend(id.map(|id| (NamespaceId(id), detour)));
         }
         Ok(())
@@ -83,6 +90,7 @@ impl Detours {
         if self.get(namespace).is_none_or(|it| it.owed.is_none()) {
             let file = self.file(namespace)?;
             spawn_blocking(move || files::replace(&file, &[])).await??;
+            tracing::info!(%namespace, "the home has writes of the forwarding port that this copy lacks");
         }
         let mut all = self.all.write();
         let detour = all.entry(namespace).or_default();
@@ -144,7 +152,29 @@ impl Notices {
 }
 
 impl RoutingTable {
-    async fn notify(&self, node: &str, notice: DetourNotice) -> Result<(), String> {
+    /// Takes a detour that another node owes. It asks once, and does not wait for a silent node.
+    pub(super) async fn learn_detour(&self, map: &ClusterMap, namespace: NamespaceId) {
+        let detours = &self.forwarding.detours;
+        if !self.forwarding.options().while_returning || detours.learned.read().contains(&namespace)
+        {
+            return;
+        }
+        let trial = DetourNotice { namespace, home: SOME_HOME, is_trial: true };
+        let others = map.nodes.iter().filter(|it| it.name != self.node);
+        let each = Vec::from_iter(others.map(|it| self.notify(&it.name, trial)));
+        if join_all(each).await.contains(&Ok(true))
+            && let Err(error) = detours.owe(namespace, SOME_HOME).await
+        {
+            tracing::warn!(%namespace, %error, "cannot store a detour: a restart would end it");
+            detours.all.write().entry(namespace).or_default().owed.get_or_insert(SOME_HOME);
+        }
+        let mut learned = detours.learned.write();
+        learned.retain(|id| map.namespace(*id).is_some());
+        learned.insert(namespace);
+    }
+
+    /// Returns whether the node owes a detour.
+    async fn notify(&self, node: &str, notice: DetourNotice) -> Result<bool, String> {
         let answer = match self.client(Role::Node, node) {
             _ if node == self.node => Some(self.take_detour_notice(notice).await),
             Some(client) => {
@@ -155,22 +185,24 @@ impl RoutingTable {
             None => None,
         };
         let cause = match answer {
-            Some(Answer::Done(())) => return Ok(()),
+            Some(Answer::Done(owes)) => return Ok(owes),
             Some(Answer::Refused { reason }) => reason,
             _ => "it does not answer".to_owned(),
         };
         Err(format!("this cluster is returning, and node {node} would miss the write: {cause}"))
     }
 
-    /// Answers a notice of any node of this cluster.
-    pub(crate) async fn take_detour_notice(&self, notice: DetourNotice) -> Answer<()> {
+    /// Answers a notice of any node of this cluster, with whether this one owes a detour.
+    pub(crate) async fn take_detour_notice(&self, notice: DetourNotice) -> Answer<bool> {
         let DetourNotice { namespace, home, is_trial } = notice;
         let reason = if self.map().is_none_or(|map| map.home_of(namespace).is_none()) {
             "it does not know the namespace's home yet".to_owned()
         } else if !is_trial && let Err(error) = self.forwarding.detours.owe(namespace, home).await {
             format!("it cannot write its data directory: {error}")
         } else {
-            return Answer::Done(());
+            return Answer::Done(
+                self.forwarding.detours.get(namespace).is_some_and(|it| it.owed.is_some()),
+            );
         };
         Answer::Refused { reason }
     }
@@ -183,7 +215,7 @@ impl Router {
             loop {
                 next_tick(INTERVAL).await;
                 if let Some(map) = self.routes.map().filter(|map| !map.homes.is_empty()) {
-                    join_all(map.peers.iter().map(|peer| self.follow_fence(&map, peer.id))).await;
+                    join_all(map.peers.iter().map(|peer| self.follow_peer(&map, peer.id))).await;
                 }
             }
         };
@@ -191,15 +223,16 @@ impl Router {
             loop {
                 next_tick(INTERVAL).await;
                 let all = self.routes.forwarding.detours.all.read().clone();
+                self.routes.forwarding.stats.note_detours(all.keys().copied());
                 join_all(all.into_iter().map(|(id, detour)| self.try_to_end(id, detour))).await;
             }
         };
         tokio::join!(begin, end);
     }
 
-    /// Begins the detours to a peer that has fenced this cluster. Ends those that are not owed if
-    /// the peer no longer serves them.
-    async fn follow_fence(&self, map: &ClusterMap, peer: ClusterId) {
+    /// Begins the detours to a peer that sends this cluster nothing. Ends those that are not owed
+    /// if the peer no longer serves them.
+    async fn follow_peer(&self, map: &ClusterMap, peer: ClusterId) {
         let (routes, detours) = (&*self.routes, &self.routes.forwarding.detours);
         if !routes.peer_nodes.withholds(peer) && detours.all.read().is_empty() {
             return;
@@ -208,10 +241,12 @@ impl Router {
         let homes = homes.filter_map(|it| Some((it, routes.home_and_writability(map, it)?.0)));
         let homes = Vec::from_iter(homes.filter(|(_, home)| home.cluster == peer));
         let Some((first, home)) = homes.first() else { return };
-        let sent = timeout(HOLD_MAX, self.probe_home(map, first, *home)).await;
+        let sent = timeout(STALE_READ_MAX, self.probe_home(map, first, *home)).await;
         for (info, _) in &homes {
+            let has_gone_back =
+                || routes.condition(map, info).is_some_and(|(_, it)| it.has(Defect::LostState));
             match (&sent, detours.get(info.id)) {
-                (Ok(Sent::Answered { has_fenced: true, .. }), None) => {
+                (Ok(Sent::Answered { has_fenced, .. }), None) if *has_fenced || has_gone_back() => {
                     tracing::info!(namespace = %info.id, "the forwarding port reads at the home");
                     detours.all.write().entry(info.id).or_default();
                 }

@@ -181,6 +181,16 @@ pub(super) fn outcome_of(reply: Reply) -> StepOutcome {
     }
 }
 
+/// Rewords the error of a deadline that the port has set, which names a setting that had no part.
+pub(super) fn explain_own_deadline(outcome: &mut StepOutcome) {
+    if let StepOutcome::Final(Reply::Error(line)) | StepOutcome::Resend(Reply::Error(line)) =
+        outcome
+        && let Ok(text) = str::from_utf8(line)
+    {
+        *line = text.replace("within reply_deadline_ms", "in time").into();
+    }
+}
+
 fn keep_order(
     map: &ClusterMap,
     namespace: NamespaceId,

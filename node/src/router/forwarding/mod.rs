@@ -327,7 +327,12 @@ impl Router {
             Some(_) if self.has_whole_copy(info.id) => OwnCopy::Usable,
             Some((_, writability)) => Box::pin(self.copy_in(&map, info.id, writability)).await,
         };
-        let is_detour = copy != OwnCopy::Usable && (request.is_read || self.writes_unheld(info.id));
+        let is_detour = match copy {
+            OwnCopy::Usable => false,
+            _ if !request.is_read => self.writes_unheld(info.id),
+            OwnCopy::Stale => progress.is_first || request.needs_home_clock,
+            OwnCopy::Lacking => true,
+        };
         let is_elsewhere = |(home, writability): (Home, Writability)| match request.is_read {
             true => home.cluster != map.cluster && (is_detour || request.needs_home_clock),
             false => matches!(writability, Writability::Elsewhere(_)),
@@ -379,9 +384,16 @@ impl Router {
             }
             _ => {}
         }
-        let (deadline, presence) = (request.deadline, request.limits.presence.clone());
+        let is_quick = known.is_some() && !request.is_read && frames::are_quick(steps);
+        let own_deadline = patience.before_resend(Instant::now()).filter(|_| is_quick);
+        let (deadline, presence) =
+            (own_deadline.or(request.deadline), request.limits.presence.clone());
         let client = execute::Client { session: *session, deadline, presence, is_shared: false };
-        Ok(self.execute_steps(&map, &client, steps).await)
+        let mut outcomes = self.execute_steps(&map, &client, steps).await;
+        if own_deadline.is_some() {
+            outcomes.iter_mut().for_each(execute::explain_own_deadline);
+        }
+        Ok(outcomes)
     }
 }
 

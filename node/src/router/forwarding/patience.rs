@@ -40,6 +40,13 @@ impl Patience {
         RESEND_AGES.start.checked_sub(now - self.began)
     }
 
+    /// A deadline for an attempt in this cluster that ends before then, unless the node's own does.
+    pub(super) fn before_resend(&self, now: Instant) -> Option<Deadline> {
+        let end = now + self.until_resend(now)?;
+        let deadline = Deadline { last_attempt: end - LOCAL_ATTEMPT, end };
+        self.deadline.is_none_or(|it| it.end > end).then_some(deadline)
+    }
+
     /// For how long a reply may be held from now on.
     pub(super) fn hold(&self, now: Instant) -> Duration {
         let until_deadline = self.deadline.map(|it| it.end - now);

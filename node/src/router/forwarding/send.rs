@@ -1,9 +1,10 @@
 //! The standby's side of one attempt: makes a request of the steps, and judges what becomes of it.
 
+use super::detour::STALE_READ_MAX;
 use super::frames::{Route, Sent, are_quick, late, may_share};
 use super::patience::Patience;
 use super::source::OwnCopy;
-use super::{Obstacle, loading, not_applied};
+use super::{Obstacle, loading, not_applied, scope};
 use crate::router::Router;
 use crate::server::forwarding::HomeRequest;
 use crate::server::unknown_outcome;
@@ -16,9 +17,10 @@ use flotilla_protocol::resp::{Protocol, Reply};
 use flotilla_topology::api::{ClusterMap, Home, NamespaceInfo};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
+use futures::future::try_join_all;
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
 /// One attempt to execute a request in another cluster.
@@ -36,17 +38,26 @@ pub(super) struct Sending<'a> {
 }
 
 impl Sending<'_> {
-    /// What all nodes must be told, if this is a write without a hold.
-    fn notice(&self, is_trial: bool) -> Option<DetourNotice> {
-        let notice = DetourNotice { namespace: self.namespace.id, home: self.home, is_trial };
-        (self.detour.is_some() && !self.request.is_read).then_some(notice)
+    fn is_unheld_write(&self) -> bool {
+        self.detour.is_some() && !self.request.is_read
+    }
+
+    /// For how long the home's answer is awaited, if less than the deadline allows.
+    fn answer_time_max(&self) -> Option<Duration> {
+        match self.request.is_read {
+            true => (self.detour == Some(OwnCopy::Stale)).then_some(STALE_READ_MAX),
+            false => self
+                .patience
+                .until_resend(Instant::now())
+                .filter(|_| are_quick(&self.request.steps)),
+        }
     }
 
     /// The obstacle when the home refuses until an operator acts.
     fn refused(&self, cause: String) -> Obstacle {
         match self.detour {
             None => Obstacle::Lasting(Reply::error(format!("ERR {cause}"))),
-            // That detour is about to end.
+            // The next attempt reads the stale copy.
             Some(OwnCopy::Stale) => Obstacle::Passing(cause),
             Some(_) if self.request.is_read => Obstacle::Lasting(loading(&cause)),
             Some(_) => Obstacle::Lasting(not_applied(&cause)),
@@ -76,8 +87,8 @@ impl Router {
         self: &Arc<Self>,
         mut sending: Sending<'_>,
     ) -> Result<Vec<StepOutcome>, Obstacle> {
-        if let Some(notice) = sending.notice(true) {
-            self.send_notice(sending.map, notice).await.map_err(Obstacle::Passing)?;
+        if sending.is_unheld_write() {
+            self.send_notices(sending, true).await.map_err(Obstacle::Passing)?;
         } else if !sending.request.is_read {
             let checked = self.check_own_copy(sending.map, sending.namespace, sending.home).await;
             checked.map_err(|cause| Obstacle::Passing(cause.into()))?;
@@ -97,9 +108,20 @@ impl Router {
         }
     }
 
-    async fn send_notice(&self, map: &ClusterMap, notice: DetourNotice) -> Result<(), String> {
-        let assignment = self.routes.forwarding.assignments.get(map, notice.namespace, notice.home);
-        assignment.notices.send(&self.routes, notice).await
+    /// Tells all nodes of a write without a hold, for each namespace that it may change.
+    async fn send_notices(&self, sending: Sending<'_>, is_trial: bool) -> Result<(), String> {
+        let Sending { map, namespace, request, .. } = sending;
+        let all = scope::namespaces(map, namespace.id, &request.steps).unwrap_or_default();
+        let each = all.into_iter().filter_map(|id| map.namespace(id)).map(|info| async move {
+            let home = match self.routes.home_and_writability(map, info) {
+                Some((home, _)) if info.id != namespace.id => home,
+                _ => sending.home,
+            };
+            let assignment = self.routes.forwarding.assignments.get(map, info.id, home);
+            let notice = DetourNotice { namespace: info.id, home, is_trial };
+            assignment.notices.send(&self.routes, notice).await
+        });
+        try_join_all(Vec::from_iter(each)).await.map(drop)
     }
 
     /// Says why a write could not be read here afterwards.
@@ -168,11 +190,9 @@ impl Router {
                     false => self.send_alone(&route, message, (patience, is_held)).await,
                 }
             };
-            let sent = match patience.until_resend(Instant::now()) {
-                Some(left) if !request.is_read && are_quick(&request.steps) => {
-                    timeout(left, send).await.unwrap_or_else(|_| late())
-                }
-                _ => send.await,
+            let sent = match sending.answer_time_max() {
+                Some(left) => timeout(left, send).await.unwrap_or_else(|_| late()),
+                None => send.await,
             };
             let (outcomes, mut missing) = match sent {
                 Sent::Answered { answer: ForwardAnswer::NeedsBodies, .. } => continue,
@@ -194,10 +214,8 @@ impl Router {
             if outcomes.len() != request.steps.len() {
                 return Ok(self.unanswered(request, &about("its answer cannot be read")));
             }
-            if let Some(notice) = sending.notice(false)
-                && !outcomes.iter().all(StepOutcome::is_resend)
-            {
-                missing = self.send_notice(map, notice).await.err();
+            if sending.is_unheld_write() && !outcomes.iter().all(StepOutcome::is_resend) {
+                missing = self.send_notices(sending, false).await.err();
             }
             let Some(cause) = missing.as_deref().map(about) else {
                 return Ok(Exchanged::Outcomes(outcomes));

@@ -142,6 +142,7 @@ impl RoutingTable {
 
     /// Whether the namespace is loading, or a group is known to have received no copy yet.
     pub(super) async fn lacks_copy(&self, map: &ClusterMap, namespace: NamespaceId) -> bool {
+        self.learn_detour(map, namespace).await;
         if self.is_loading(map, namespace) {
             return true;
         } else if self.forwarding.filled.0.read().contains(&namespace) {

@@ -65,6 +65,15 @@ impl Stats {
         observed.homeless.insert(namespace, now);
     }
 
+    /// Notes the namespaces that the port now reads at their homes.
+    pub(crate) fn note_detours(&self, namespaces: impl ExactSizeIterator<Item = NamespaceId>) {
+        let mut observed = self.0.lock();
+        if namespaces.len() > 0 {
+            observed.last_used = Some(Instant::now());
+        }
+        observed.detours = namespaces.take(FAULTS_MAX).collect();
+    }
+
     /// Counts writes that another cluster has forwarded to this node.
     pub(crate) fn accept(&self, writes: u64) {
         metrics::counter!("flotilla_forwarding_accepted_total").increment(writes);
@@ -83,6 +92,7 @@ struct Observed {
     outages: BTreeMap<NamespaceId, Outage>,
     /// When each namespace without a home was last written.
     homeless: BTreeMap<NamespaceId, Instant>,
+    detours: Vec<NamespaceId>,
 }
 
 /// The requests since the last sample.
@@ -156,6 +166,7 @@ impl Observed {
         (report.p50_micros, report.p99_micros) = (percentile(50), percentile(99));
         report.faults = faults.take(FAULTS_MAX).collect();
         report.homeless = self.homeless.keys().copied().take(FAULTS_MAX).collect();
+        report.detours.clone_from(&self.detours);
         Some(report)
     }
 }

@@ -16,12 +16,21 @@ impl State {
             .collect()
     }
 
-    /// A line if forwarding ports write to namespaces that have no home.
+    /// A line if forwarding ports bypass this cluster's copy, and one if they write without a home.
     pub(super) fn forwarding_notices(&self, lines: &mut Vec<String>) {
-        let ids = self.forwarding_reports().into_values().flat_map(|it| it.homeless);
-        let infos = ids.filter(|id| self.map.home_of(*id).is_none());
-        let names = infos.filter_map(|id| Some(self.map.namespace(id)?.spec.name.as_str()));
-        let names = BTreeSet::from_iter(names);
+        let reports = self.forwarding_reports();
+        let name = |id: &NamespaceId| Some(self.map.namespace(*id)?.spec.name.as_str());
+        let names =
+            BTreeSet::from_iter(reports.values().flat_map(|it| &it.detours).filter_map(name));
+        if !names.is_empty() {
+            lines.push(format!(
+                "the forwarding port reads `{}` at the home until this cluster has rejoined",
+                join_names(names)
+            ));
+        }
+        let ids = reports.values().flat_map(|it| &it.homeless);
+        let names =
+            BTreeSet::from_iter(ids.filter(|id| self.map.home_of(**id).is_none()).filter_map(name));
         if !names.is_empty() {
             lines.push(format!(
                 "the forwarding port writes `{}` locally, so locks there do not hold across \
