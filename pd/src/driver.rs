@@ -1,5 +1,6 @@
-//! Drives the state machine: takes one request at a time, persists the changes, and only then
-//! replies and publishes. The store's only writer.
+//! Drives the state machine: takes requests from its `queues`, persists the changes, and only then
+//! replies and publishes. The store's only writer. Statuses and `gauges` visit every link, and so
+//! are built on other threads.
 //!
 //! Invariants:
 //! * Nothing is returned or published before it is persisted.
@@ -8,13 +9,15 @@
 
 mod crises;
 mod failover;
+mod gauges;
+mod queues;
 mod safe_time;
 mod sizes;
 
 use crate::state::definitions::DefinitionsRecord;
 use crate::state::durable::Change;
 use crate::state::durable::LoadError;
-use crate::state::{Assigned, Input, Settings, State};
+use crate::state::{Answer, Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
 use bytes::Bytes;
 use flotilla_failover::clock::Listened;
@@ -23,15 +26,14 @@ use flotilla_failover::status::FailoverStatus;
 use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, Response, UserTable};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
+use gauges::Gauges;
+use queues::{Queues, Senders};
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, oneshot, watch};
+use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
-
-/// The length of the request queue: a few seconds of heartbeats of the largest cluster. Further
-/// requests are refused, and their senders retry.
-const REQUESTS_MAX: usize = 1_024;
 
 /// The interval between ticks: a small fraction of the heartbeat timeout.
 const TICK: Duration = Duration::from_millis(100);
@@ -40,8 +42,11 @@ const TICK: Duration = Duration::from_millis(100);
 /// asked in a tight loop.
 const REST: Duration = Duration::from_millis(500);
 
-/// How often the gauges are updated, which visits every group.
+/// How often the gauges are updated, unless ten times the pace is longer.
 const MEASURE: Duration = Duration::from_secs(1);
+
+/// For this many times the pace, a status serves further requests of PDs and members.
+const STATUS_PACES: u32 = 4;
 
 /// How often a PD with automatic homes tests its store. It answers no other voter while the write
 /// hangs, so the status shows a bad disk before a takeover needs it.
@@ -96,14 +101,18 @@ pub fn encode(answer: &impl serde::Serialize) -> Bytes {
     Bytes::from(serde_json::to_vec(answer).expect("answers are always valid JSON"))
 }
 
-/// What the state answers, and the reply of its voter.
-type Answered = (Option<Response>, Option<Reply>);
+/// An answer, with the state after its input.
+type Answered = (Answer, Arc<State>);
 type Asked = (Input, oneshot::Sender<Answered>);
+
+/// A status, when it was begun, and the revision of its state.
+type BuiltStatus = (Instant, u64, Response);
 
 /// Submits requests to the driver, and reads its published views. Cheap to clone.
 #[derive(Clone)]
 pub struct DriverHandle {
-    requests: mpsc::Sender<Asked>,
+    requests: Senders,
+    status: Arc<Mutex<Option<BuiltStatus>>>,
     view: watch::Receiver<Option<Arc<View>>>,
     store: Arc<dyn Store>,
     /// What this cluster's voter tells the others; empty while this PD does not lead.
@@ -140,18 +149,46 @@ impl DriverHandle {
         .await
     }
 
-    /// Submits an input, and returns its answer. `None` if the queue is full.
+    /// Submits an input, and returns its answer. `None` if its queue is full. In a large cluster, a
+    /// status may lack the last seconds of heartbeats.
     pub async fn call(&self, input: Input) -> Option<Response> {
-        Some(self.submit(input).await?.0.unwrap_or_else(|| self.not_leader().into()))
+        self.respond(input, STATUS_PACES).await
+    }
+
+    /// As [`DriverHandle::call`], but a status has every heartbeat.
+    pub async fn call_for_operator(&self, input: Input) -> Option<Response> {
+        self.respond(input, 0).await
+    }
+
+    async fn respond(&self, input: Input, status_paces: u32) -> Option<Response> {
+        let asked = Instant::now();
+        match self.submit(input).await? {
+            Some((Answer::Response(response), _)) => Some(*response),
+            Some((Answer::Status, state)) => {
+                let (mut built, revision) = (self.status.lock().await, state.revision());
+                let age_max = State::pace(state.map()) * status_paces;
+                if let Some((began, built_at, status)) = &*built
+                    && *built_at == revision
+                    && *began + age_max > asked
+                {
+                    return Some(status.clone());
+                }
+                let status = spawn_blocking(move || Response::from(state.status())).await.ok()?;
+                *built = (!age_max.is_zero()).then(|| (asked, revision, status.clone()));
+                Some(status)
+            }
+            _ => Some(self.not_leader().into()),
+        }
     }
 
     /// Asks this cluster's voter on behalf of the cluster `from`. `None` when too many wait.
     pub async fn ask_voter(&self, from: ClusterId, request: Request) -> Option<Reply> {
-        Some(match self.submit(Input::Failover { from, request }).await? {
-            (_, Some(reply)) => reply,
-            (Some(Response { answer: PdResponse::Refused { reason }, .. }), _) => {
-                Reply::Refused(reason)
-            }
+        Some(match self.submit(Input::Failover { from, request }).await?.map(|it| it.0) {
+            Some(Answer::Vote(reply)) => reply,
+            Some(Answer::Response(response)) => match response.answer {
+                PdResponse::Refused { reason } => Reply::Refused(reason),
+                _ => Reply::NotLeader(self.store.leader()),
+            },
             _ => Reply::NotLeader(self.store.leader()),
         })
     }
@@ -164,14 +201,14 @@ impl DriverHandle {
         }
     }
 
-    /// Both answers are missing if this PD does not lead.
-    async fn submit(&self, input: Input) -> Option<Answered> {
+    /// The answer is missing if this PD does not lead.
+    async fn submit(&self, input: Input) -> Option<Option<Answered>> {
         if self.view.borrow().is_none() {
-            return Some((None, None));
+            return Some(None);
         }
         let (reply, answer) = oneshot::channel();
-        self.requests.try_send((input, reply)).ok()?;
-        Some(answer.await.unwrap_or_default())
+        self.requests.send((input, reply))?;
+        Some(answer.await.ok())
     }
 }
 
@@ -179,13 +216,10 @@ impl DriverHandle {
 pub struct Driver {
     settings: Settings,
     store: Arc<dyn Store>,
-    requests: mpsc::Receiver<Asked>,
+    requests: Queues,
     view: watch::Sender<Option<Arc<View>>>,
     listened: Listened,
-    lag_gauges: LagGauges,
-    safe_gauges: safe_time::SafeTimeGauges,
-    crisis_gauges: crises::CrisisGauges,
-    size_gauges: sizes::SizeGauges,
+    gauges: Gauges,
     failover: failover::Publisher,
     stop: CancellationToken,
 }
@@ -197,24 +231,24 @@ impl Driver {
         store: Arc<dyn Store>,
         stop: CancellationToken,
     ) -> (Driver, DriverHandle) {
-        let (sender, requests) = mpsc::channel(REQUESTS_MAX);
+        let (sender, requests) = Queues::new();
         let (view, watched) = watch::channel(None);
         let (failover, outbox) = failover::Publisher::new();
-        let handle =
-            DriverHandle { requests: sender, view: watched, store: Arc::clone(&store), outbox };
+        let handle = DriverHandle {
+            requests: sender,
+            status: Arc::default(),
+            view: watched,
+            store: Arc::clone(&store),
+            outbox,
+        };
         let listened = Listened::new(Instant::now());
-        let lag_gauges = LagGauges::default();
-        let (safe_gauges, crisis_gauges) = Default::default();
         let driver = Driver {
             settings,
             store,
             requests,
             view,
             listened,
-            lag_gauges,
-            safe_gauges,
-            crisis_gauges,
-            size_gauges: Default::default(),
+            gauges: Gauges::default(),
             failover,
             stop,
         };
@@ -228,11 +262,7 @@ impl Driver {
             let end = self.reign(&reign).await;
             self.view.send_replace(None);
             measure(None);
-            measure_troubles((0, 0), 0);
-            self.lag_gauges.set(BTreeMap::new());
-            self.safe_gauges.set(Vec::new());
-            self.crisis_gauges.set(None);
-            self.size_gauges.set(Vec::new());
+            self.gauges.reset().await;
             self.failover.resign();
             self.store.resign(reign).await;
             match end {
@@ -259,7 +289,7 @@ impl Driver {
                 () = self.stop.cancelled() => return Ok(None),
                 reign = &mut won => return Ok(Some(reign?)),
                 // Asked just before the view went away. Dropping the reply says: not the leader.
-                Some(asked) = self.requests.recv() => drop(asked),
+                () = self.requests.discard() => {}
             }
         }
     }
@@ -268,7 +298,8 @@ impl Driver {
     async fn reign(&mut self, reign: &Reign) -> Result<(), Fatal> {
         let records = self.store.load(reign).await?;
         let now_ms = self.now_ms();
-        let (mut state, changes) = State::load(self.settings.clone(), &records, now_ms)?;
+        let (state, changes) = State::load(self.settings.clone(), &records, now_ms)?;
+        let mut state = Arc::new(state);
         self.store.commit(reign, changes).await?;
         tracing::info!(
             cluster = %state.map().cluster, epoch = %state.map().epoch,
@@ -287,29 +318,27 @@ impl Driver {
                     .await?;
                 tested = Instant::now();
             }
-            if measured.elapsed() >= MEASURE {
+            let pace = State::pace(state.map());
+            if measured.elapsed() >= MEASURE.max(pace * 10) {
                 measured = Instant::now();
-                measure_troubles(state.troubles(), state.under_replicated());
-                self.lag_gauges.set(state.link_lags());
-                self.safe_gauges.set(state.named_safe_times());
-                self.size_gauges.set(state.namespace_sizes());
-                let is_linked = !state.map().peers.is_empty();
-                self.crisis_gauges.set(is_linked.then(|| state.status()).as_ref());
+                self.gauges.measure(&state);
                 self.failover.measure(&state.failover_status());
             }
-            let (input, reply) = tokio::select! {
+            let asked = tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return Ok(()),
                 () = reign.ended.cancelled() => return Err(StoreError::Deposed.into()),
-                _ = tick.tick() => (Input::Tick, None),
-                Some((input, reply)) = self.requests.recv() => (input, Some(reply)),
+                asked = self.requests.next(&mut tick, &state) => asked,
             };
+            let (mut inputs, replies): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
             // After a pause, a successor may have voted already.
-            if matches!(input, Input::Failover { .. }) && reign.may_have_expired() {
+            if matches!(inputs[..], [Input::Failover { .. }]) && reign.may_have_expired() {
                 continue;
+            } else if inputs.is_empty() {
+                inputs.push(Input::Tick);
             }
-            state.set_wall_ms(flotilla_base::clock::wall_ms());
-            let step = state.step(self.now_ms(), input);
+            Arc::make_mut(&mut state).set_wall_ms(flotilla_base::clock::wall_ms());
+            let step = state.steps(self.now_ms(), inputs);
             if let (None, Some(reason)) = (state.behind(), step.state.behind()) {
                 tracing::error!("{reason}");
             }
@@ -326,12 +355,12 @@ impl Driver {
                 log_splits(state.map(), step.state.map());
                 failover::log_takeovers(&state, &step.state);
             }
-            state = step.state;
+            state = Arc::new(step.state);
             self.publish(&state);
             self.failover.publish(&state, changed);
-            if let Some(reply) = reply {
+            for (reply, answer) in replies.into_iter().zip(step.answers) {
                 // The caller may have gone; the change stands.
-                let _ = reply.send((step.answer, step.vote));
+                let _ = reply.send((answer, Arc::clone(&state)));
             }
             if changed {
                 // A step does a bounded part of what is due; the rest follows at once.
@@ -399,29 +428,6 @@ fn log_splits(before: &ClusterMap, after: &ClusterMap) {
             _ if was == now => {}
             Some(phase) => tracing::info!(namespace, ?phase, "a split has entered a phase"),
             None => tracing::info!(namespace, "a split has ended: its unused groups are dropped"),
-        }
-    }
-}
-
-fn measure_troubles((leaderless, problems): (usize, usize), under_replicated: usize) {
-    metrics::gauge!("flotilla_pd_groups_under_replicated").set(under_replicated as f64);
-    metrics::gauge!("flotilla_pd_groups_leaderless").set(leaderless as f64);
-    metrics::gauge!("flotilla_pd_problems").set(problems as f64);
-}
-
-/// The lag gauge of every peer that this process has reported, by name.
-#[derive(Default)]
-struct LagGauges(BTreeMap<String, metrics::Gauge>);
-
-impl LagGauges {
-    /// Sets the known lags. Every other gauge becomes NaN, so that none keeps an old value.
-    fn set(&mut self, lags: BTreeMap<String, Option<f64>>) {
-        for peer in lags.keys() {
-            let gauge = || metrics::gauge!("flotilla_pd_link_lag_seconds", "peer" => peer.clone());
-            self.0.entry(peer.clone()).or_insert_with(gauge);
-        }
-        for (peer, gauge) in &self.0 {
-            gauge.set(lags.get(peer).copied().flatten().unwrap_or(f64::NAN));
         }
     }
 }

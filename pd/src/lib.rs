@@ -34,3 +34,5 @@ mod store;
 
 pub use config::{Config, Settings};
 pub use pd::{Pd, StartError, recover};
+#[doc(hidden)]
+pub use state::GROUPS_MAX;

@@ -8,7 +8,7 @@
 use crate::definitions::Definitions;
 use crate::driver::{DriverHandle, encode};
 use crate::standby::service::ReturnService;
-use crate::state::{Input, NewCopyInput};
+use crate::state::{Input, NewCopyInput, State, Urgency};
 use crate::time_series::Recorder;
 use crate::voting;
 use bytes::Bytes;
@@ -26,6 +26,10 @@ pub const WATCH_MAX: Duration = Duration::from_secs(20);
 /// Requests in progress, most of them watches: two for each process of the largest cluster, and
 /// some for operators. More are refused.
 pub const REQUESTS_MAX: usize = 1_024;
+
+/// Besides those: syncers' reports on single groups, and heartbeats and votes.
+const REPORTS_MAX: usize = 1_024;
+const URGENT_MAX: usize = 1_024;
 
 /// Bytes of a request: the heartbeat of a syncer with all links of the largest cluster is about half
 /// of it.
@@ -51,6 +55,8 @@ pub(crate) struct PdService {
     returns: Arc<ReturnService>,
     definitions: Arc<Definitions>,
     permits: Arc<Semaphore>,
+    report_permits: Arc<Semaphore>,
+    urgent_permits: Arc<Semaphore>,
     stop: CancellationToken,
 }
 
@@ -61,13 +67,34 @@ impl PdService {
         (recorder, definitions, returns): (Arc<Recorder>, Arc<Definitions>, Arc<ReturnService>),
         stop: CancellationToken,
     ) -> PdService {
-        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
-        PdService { cluster, driver, recorder, definitions, returns, permits, stop }
+        let [permits, report_permits, urgent_permits] =
+            [REQUESTS_MAX, REPORTS_MAX, URGENT_MAX].map(|most| Arc::new(Semaphore::new(most)));
+        PdService {
+            cluster,
+            driver,
+            recorder,
+            definitions,
+            returns,
+            permits,
+            report_permits,
+            urgent_permits,
+            stop,
+        }
     }
 
-    /// Sends the reply that `answer` computes, unless too many requests are in progress.
-    fn spawn(&self, reply: ReplyTo, answer: impl Future<Output = Answer> + Send + 'static) {
-        let Ok(permit) = Arc::clone(&self.permits).try_acquire_owned() else {
+    /// Sends the reply that `answer` computes, unless too many such requests are in progress.
+    fn spawn(
+        &self,
+        urgency: Urgency,
+        reply: ReplyTo,
+        answer: impl Future<Output = Answer> + Send + 'static,
+    ) {
+        let permits = match urgency {
+            Urgency::Urgent => &self.urgent_permits,
+            Urgency::Normal => &self.permits,
+            Urgency::Report(_) => &self.report_permits,
+        };
+        let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
             return reply.send(Err(busy()));
         };
         tokio::spawn(async move {
@@ -78,7 +105,7 @@ impl PdService {
 
     fn serve_definitions(&self, peer: Identity, payload: Bytes, reply: ReplyTo) {
         let (definitions, stop) = (self.definitions.clone(), self.stop.clone());
-        self.spawn(reply, async move {
+        self.spawn(Urgency::Normal, reply, async move {
             let answer = stop.run_until_cancelled(definitions.serve(&peer, &payload)).await;
             let stopping = || RpcRefused::new(RpcRefused::DROPPED, "PD is stopping");
             answer.ok_or_else(stopping)?.map_err(|reason| RpcRefused::new(NO_DEFINITIONS, reason))
@@ -105,9 +132,10 @@ impl PdService {
             let ahead = Input::Ahead { who: peer.clone(), epoch };
             let answer =
                 async move { driver.call(ahead).await.as_ref().map(encode).ok_or_else(busy) };
-            return self.spawn(reply, answer);
+            return self.spawn(Urgency::Normal, reply, answer);
         }
         self.spawn(
+            Urgency::of(request),
             reply,
             answer(driver, self.recorder.clone(), peer.role, call, self.stop.clone()),
         );
@@ -121,7 +149,7 @@ impl Service for PdService {
         match kind {
             kinds::FAILOVER => {
                 let (own, peer, driver) = (self.cluster, peer.clone(), self.driver.clone());
-                self.spawn(reply, async move {
+                self.spawn(Urgency::Urgent, reply, async move {
                     voting::serve(own, &peer, &payload, &driver).await?.ok_or_else(busy)
                 });
             }
@@ -193,7 +221,11 @@ async fn answer(
             Input::Request { process, certificate_seconds_left, clock_jump, level, load, request }
         }
     };
-    let mut response = driver.call(input).await.ok_or_else(busy)?;
+    let response = match caller {
+        Role::Client => driver.call_for_operator(input).await,
+        _ => driver.call(input).await,
+    };
+    let mut response = response.ok_or_else(busy)?;
     match &mut response.answer {
         PdResponse::Status { status } => {
             recorder.versions.add_for(caller, status);
@@ -210,14 +242,22 @@ async fn answer(
         }
         _ => {}
     }
-    Ok(encode(&response))
+    match response.answer {
+        PdResponse::Status { .. } => Ok(flotilla_base::threads::may_block(|| encode(&response))),
+        _ => Ok(encode(&response)),
+    }
 }
 
 fn busy() -> RpcRefused {
     RpcRefused::new(BUSY, "PD is overloaded: try again")
 }
 
+/// A watcher asks again as soon as it has a map, so it gets at most one within the pace.
 async fn watch_map(driver: &DriverHandle, revision: u64, stop: CancellationToken) -> Bytes {
+    let pace = driver.view().filter(|_| revision > 0).map(|view| State::pace(&view.map));
+    if let Some(pace) = pace.filter(|pace| !pace.is_zero()) {
+        tokio::time::sleep(pace).await;
+    }
     let newer =
         |driver: &DriverHandle| driver.view().is_none_or(|view| view.map.revision > revision);
     wait(driver, newer, stop).await;

@@ -11,6 +11,7 @@ mod witnesses;
 
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
+use flotilla_pd::GROUPS_MAX;
 use flotilla_topology::check::{Check, Comparison};
 use flotilla_topology::plan::Deployment;
 use serde::Serialize;
@@ -59,8 +60,18 @@ fn read(file: &Path) -> anyhow::Result<String> {
     let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
     let mut warnings = crate::ambiguous::in_file(&text);
     warnings.extend(Deployment::parse(&text).iter().flat_map(configs::unmet_partitions));
+    warnings.extend(Deployment::parse(&text).ok().and_then(|it| excess_groups(&it)));
     warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok(text)
+}
+
+/// A warning if the declared namespaces cannot all be created.
+fn excess_groups(deployment: &Deployment) -> Option<String> {
+    let groups: usize =
+        deployment.namespaces.iter().map(|it| it.partitions.unwrap_or(1) as usize).sum();
+    (groups > GROUPS_MAX).then(|| {
+        format!("the namespaces have at least {groups} partitions, but a cluster holds {GROUPS_MAX} groups: use fewer")
+    })
 }
 
 /// Checks the text of a topology file, including the settings of its hosts.

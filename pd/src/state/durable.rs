@@ -399,12 +399,15 @@ impl Durable {
     fn chunks(&self) -> BTreeMap<String, Vec<&GroupRecord>> {
         let mut chunks: BTreeMap<String, Vec<&GroupRecord>> = BTreeMap::new();
         for group in self.groups.values() {
-            let first = self.namespaces.get(&group.namespace).map_or(0, |ns| ns.first_group.0);
-            let chunk = group.id.0.saturating_sub(first) / GROUPS_PER_CHUNK;
-            let key = format!("groups/{:010}/{chunk:04}", group.namespace.0);
-            chunks.entry(key).or_default().push(group);
+            chunks.entry(self.chunk_key(group)).or_default().push(group);
         }
         chunks
+    }
+
+    pub(super) fn chunk_key(&self, group: &GroupRecord) -> String {
+        let first = self.namespaces.get(&group.namespace).map_or(0, |ns| ns.first_group.0);
+        let chunk = group.id.0.saturating_sub(first) / GROUPS_PER_CHUNK;
+        format!("groups/{:010}/{chunk:04}", group.namespace.0)
     }
 }
 

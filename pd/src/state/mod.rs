@@ -2,8 +2,8 @@
 //! response. No I/O, clock or tasks; `driver` runs it.
 //!
 //! Invariants:
-//! * [`State::step`] mutates nothing: it returns the next state. The driver adopts that state only
-//!   after [`Step::changes`] are persisted, so no caller sees anything that could be lost.
+//! * [`State::steps`] mutates nothing: it returns the next state. The driver adopts that state only
+//!   after its changes are persisted, so no caller sees anything that could be lost.
 //! * The epoch increases with every change of the map except liveness and leader hints, and the
 //!   revision with every change. Both keep increasing across restarts and PD leader changes.
 //! * No namespace, group, replica or learner id is allocated twice.
@@ -16,6 +16,8 @@ pub mod durable;
 mod schedule;
 
 mod behind;
+
+mod step;
 
 mod force;
 
@@ -67,12 +69,14 @@ use live::Live;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub use namespaces::GROUPS_MAX;
 pub(crate) use namespaces::PARTITIONS_MAX;
 pub use new_copies::{NewCopyInput, PeerDatabases};
 pub(crate) use problems::summary;
 pub use returns::ReturnStage;
 pub use schedule::operations::{MOVES_MAX, ScheduleSettings};
 pub use splits::{PeerCopies, PeerCopy};
+pub use step::{Answer, Urgency};
 
 /// A life of the store has this many revisions: at one per microsecond, more than an hour; at the
 /// few per second that a cluster makes, some decades. Lives times this stay exact in a double
@@ -226,19 +230,6 @@ pub enum Input {
     Tick,
 }
 
-/// The result of an input.
-#[derive(Debug, Clone)]
-pub struct Step {
-    /// The state from now on, once `changes` are stored.
-    pub state: State,
-    /// To be stored in one transaction; empty when nothing durable changed.
-    pub changes: Vec<Change>,
-    /// To be sent afterwards; `None` for a tick.
-    pub answer: Option<Response>,
-    /// In its place, for an [`Input::Failover`] that was not refused.
-    pub vote: Option<flotilla_failover::messages::Reply>,
-}
-
 /// The assignments of one syncer.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Assigned {
@@ -259,6 +250,10 @@ pub struct State {
     /// Rises with every change of the map or of an assignment.
     revision: u64,
     map: Arc<ClusterMap>,
+    /// What `map` was built from. A step without upkeep leaves it behind `live`.
+    published: Arc<live::Shown>,
+    /// When upkeep last ran.
+    upkeep_ms: u64,
     assigned: Arc<BTreeMap<String, Assigned>>,
 }
 
@@ -350,6 +345,8 @@ impl State {
             voter: Arc::new(failover::start_voter(&settings, &durable, now_ms)),
             settings: Arc::new(settings),
             durable: Arc::new(durable),
+            published: Arc::clone(&live.shown),
+            upkeep_ms: now_ms,
             live,
             revision,
             map,
@@ -364,86 +361,19 @@ impl State {
         &self.map
     }
 
+    /// Rises with every change of the map or of the store.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The key of the record that holds a group.
+    pub fn record_of(&self, group: GroupId) -> Option<String> {
+        self.durable.groups.get(&group).map(|group| self.durable.chunk_key(group))
+    }
+
     /// The assignments of all syncers, by name.
     pub fn assigned(&self) -> &Arc<BTreeMap<String, Assigned>> {
         &self.assigned
-    }
-
-    /// Decides. See [`Step`].
-    pub fn step(&self, now_ms: u64, input: Input) -> Step {
-        let mut next = self.clone();
-        next.live.now_ms = next.live.now_ms.max(now_ms);
-        let outcome = match input {
-            Input::Tick => Ok(None),
-            Input::Failover { from, request } => next.ask_voter(from, request).map(Some),
-            Input::VoterRefusal(from, reason) => {
-                Arc::make_mut(&mut next.voter).hear_refusal(from, &reason, next.live.now_ms);
-                Ok(Some(Done::Plain))
-            }
-            Input::PeerRequest { from, request } => next.request_of_peer(from, request).map(Some),
-            Input::ReturnNotices { pd, lines, stage } => {
-                Ok(Some(next.take_return_notices(pd, &lines, stage)))
-            }
-            Input::SizeLimit { name, max_size, dry_run } => {
-                next.set_size_limit(&name, max_size, dry_run).map(Some)
-            }
-            Input::Split { name, request, child_sizes, dry_run } => {
-                next.note_child_sizes(&name, child_sizes);
-                next.split_request(&name, request, dry_run).map(Some)
-            }
-            Input::PeerCopies(copies) => {
-                next.live.peer_copies = Arc::new(copies);
-                Ok(Some(Done::Plain))
-            }
-            Input::CompareAllFrom(from) => Ok(Some(next.compare_all_from(from))),
-            Input::NewCopy(input) => next.take_new_copy(input).map(Some),
-            Input::Definitions(input) => next.take_definitions(input).map(Some),
-            Input::Ahead { who, epoch } => Ok(Some(next.hear_ahead(&who, epoch))),
-            Input::OwnHeartbeat { name, certificate_seconds_left, clock_jump, shared } => {
-                let heartbeat = PdRequest::PdHeartbeat { name: name.clone() };
-                next.count_heartbeat(&heartbeat, certificate_seconds_left, clock_jump);
-                Ok(Some(next.own_heartbeat(name, shared)))
-            }
-            Input::Request {
-                process,
-                certificate_seconds_left,
-                clock_jump,
-                level,
-                load,
-                request,
-            } => {
-                next.take_load(&request, level, load);
-                next.count_heartbeat(&request, certificate_seconds_left, clock_jump);
-                next.request_at_level(process, level, request).map(Some)
-            }
-        };
-        if outcome.is_err() {
-            // A refusal leaves no trace, whatever the handler did before it found the reason.
-            let now_ms = next.live.now_ms;
-            next = self.clone();
-            next.live.now_ms = now_ms;
-        }
-        // A change of a split can fill most of a transaction. The driver ticks right after it.
-        if next.splits().eq(self.splits()) {
-            next.upkeep();
-        }
-        if Arc::ptr_eq(&next.durable, &self.durable) {
-            next.advance_splits();
-        }
-        if Arc::ptr_eq(&next.durable, &self.durable) {
-            next.advance_operations();
-        }
-        let changes = next.publish(self);
-        let mut vote = None;
-        let answer = match outcome {
-            Ok(Some(Done::Vote(answer))) => {
-                vote = Some(next.voter_reply(answer));
-                None
-            }
-            Ok(done) => done.map(|done| next.answer(done)),
-            Err(Refusal(reason)) => Some(PdResponse::Refused { reason }.into()),
-        };
-        Step { state: next, changes, answer, vote }
     }
 
     /// How many groups have no leader, and how many problems there are.
@@ -642,10 +572,11 @@ impl State {
 
     /// Brings map, epoch, revision and assignments up to date with what changed since `old`.
     fn publish(&mut self, old: &State) -> Vec<Change> {
-        let durable_changed = self.durable != old.durable;
-        if !durable_changed && self.live.shown == old.live.shown {
+        let is_same = Arc::ptr_eq(&self.durable, &old.durable) || self.durable == old.durable;
+        if is_same && self.live.shown == self.published {
             return Vec::new();
         }
+        self.published = Arc::clone(&self.live.shown);
         self.revision = old.revision + 1;
         let mesh = links::mesh_version(&old.durable, &self.durable);
         if mesh != self.durable.counters.mesh {

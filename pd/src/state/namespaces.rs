@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 pub const PARTITIONS_MAX: u32 = 1_024;
 
 /// Groups of a cluster. Each costs every one of its nodes a timer, a task and some memory.
+#[doc(hidden)]
 pub const GROUPS_MAX: usize = 2_048;
 
 /// Namespaces of a cluster.

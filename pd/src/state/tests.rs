@@ -32,6 +32,8 @@ mod namespaces;
 
 mod new_copies;
 
+mod pace;
+
 mod peers;
 
 mod rebuild;

@@ -27,6 +27,7 @@ use events::Watcher;
 use exchange::{Follower, Pulled};
 use flotilla_base::clock;
 use flotilla_base::config::ConfigError;
+use flotilla_base::threads::may_block;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Client, Expect};
 use flotilla_topology::api::{PdRequest, PdResponse};
@@ -152,11 +153,12 @@ impl Recorder {
             };
             self.versions.add_to(&mut status);
             let now_ms = clock::wall_ms();
-            let (at, mut row) = (now_ms / 1000, sampler.sample(&status, now_ms));
+            let (at, mut row) = (now_ms / 1000, may_block(|| sampler.sample(&status, now_ms)));
             if let Some(facts) = &response.facts {
                 sample::forwarding_values(&mut row, &facts.forwarding);
             }
-            let facts = events::facts(&status, &self.unreachable.lock(), self.rpo_seconds);
+            let facts =
+                may_block(|| events::facts(&status, &self.unreachable.lock(), self.rpo_seconds));
             let chunk =
                 Chunk::of_sample(&status.map.name, at, &row, watcher.observe(pd, facts, at));
             self.tracks.merge(self.cluster, chunk, at).expect("the own track takes own samples");

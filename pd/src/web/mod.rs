@@ -16,6 +16,7 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
+use bytes::Bytes;
 use flotilla_failover::status::FailoverStatus;
 use flotilla_net::http::Health;
 use flotilla_net::tls::Tls;
@@ -29,10 +30,13 @@ use serde_json::json;
 use stakes::{Stake, stakes};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use std::time::Instant;
+use tokio::sync::{Mutex, Semaphore};
 
 /// Requests for history that are encoded at one time, each up to a few megabytes; more wait.
 const QUERIES_MAX: usize = 2;
+/// For this many times PD's pace, all viewers get the same overview.
+const OVERVIEW_PACES: u32 = 8;
 /// Events in an answer, unless the request says otherwise.
 const EVENTS_DEFAULT: usize = 100;
 
@@ -77,6 +81,8 @@ pub(crate) struct Web {
     queries: Arc<Semaphore>,
     tls: Tls,
     peers: Peers,
+    /// The encoded overview, and until when it is served again.
+    shown: Mutex<Option<(Instant, Bytes)>>,
 }
 
 impl Web {
@@ -92,7 +98,17 @@ impl Web {
     ) -> Arc<Web> {
         let (peers, tls) = (Peers::new(others, tls), tls.clone());
         let queries = Arc::new(Semaphore::new(QUERIES_MAX));
-        Arc::new(Web { name, cluster, cluster_name, driver, recorder, queries, tls, peers })
+        Arc::new(Web {
+            name,
+            cluster,
+            cluster_name,
+            driver,
+            recorder,
+            queries,
+            tls,
+            peers,
+            shown: Mutex::default(),
+        })
     }
 
     /// The answer of `/health`. A standby is healthy while it knows the leader.
@@ -148,7 +164,8 @@ impl Web {
         }
     }
 
-    async fn overview(&self) -> Overview {
+    /// This cluster, and then its peers.
+    async fn sources(&self) -> Vec<Source> {
         let (status, error) = match self.status_of_leader().await {
             Ok(status) => (Some(status), None),
             Err(error) => (None, Some(error)),
@@ -157,7 +174,7 @@ impl Web {
         let mut sources = join_all(peers.iter().map(|peer| self.peers.source(peer))).await;
         let (id, name) = (self.cluster, self.cluster_name.clone());
         sources.insert(0, Source { id, name, asked: true, age_seconds: 0.0, error, status });
-        overview(&self.name, sources)
+        sources
     }
 }
 
@@ -176,14 +193,44 @@ async fn map(State(web): State<Arc<Web>>) -> Response {
 }
 
 async fn everything(State(web): State<Arc<Web>>) -> Response {
-    let (mut overview, rpo_seconds) = (web.overview().await, web.recorder.rpo_seconds);
-    overview.check_rpo(rpo_seconds);
-    let now_ms = flotilla_base::clock::wall_ms();
-    let stakes = stakes(&overview.clusters, rpo_seconds);
-    let current = web.recorder.tracks.current(now_ms / 1000);
-    let page = assets::FINGERPRINT.as_str();
-    let failover = web.driver.failover_status().await;
-    Json(Shown { page, now_ms, rpo_seconds, stakes, failover, current, overview }).into_response()
+    let json = |body: Bytes| {
+        ([(axum::http::header::CONTENT_TYPE, "application/json")], body).into_response()
+    };
+    let pace = web.driver.view().map(|view| crate::state::State::pace(&view.map));
+    let Some(pace) = pace.filter(|pace| !pace.is_zero()) else {
+        return json(encode_overview(&web).await);
+    };
+    let mut shown = web.shown.lock().await;
+    if let Some((_, body)) = shown.as_ref().filter(|(until, _)| Instant::now() < *until) {
+        return json(body.clone());
+    }
+    let until = Instant::now() + pace * OVERVIEW_PACES;
+    json(shown.insert((until, encode_overview(&web).await)).1.clone())
+}
+
+async fn encode_overview(web: &Arc<Web>) -> Bytes {
+    let (sources, failover) = (web.sources().await, web.driver.failover_status().await);
+    let web = Arc::clone(web);
+    // That of a large cluster has tens of megabytes.
+    let encode = move || {
+        let (mut overview, rpo_seconds) = (overview(&web.name, sources), web.recorder.rpo_seconds);
+        overview.check_rpo(rpo_seconds);
+        let now_ms = flotilla_base::clock::wall_ms();
+        let stakes = stakes(&overview.clusters, rpo_seconds);
+        let current = web.recorder.tracks.current(now_ms / 1000);
+        let page = assets::FINGERPRINT.as_str();
+        crate::driver::encode(&Shown {
+            page,
+            now_ms,
+            rpo_seconds,
+            stakes,
+            failover,
+            current,
+            overview,
+        })
+    };
+    // It fails only while the process stops.
+    tokio::task::spawn_blocking(encode).await.unwrap_or_default()
 }
 
 async fn points(

@@ -6,6 +6,7 @@
 
 use super::overview::Source;
 use bytes::Bytes;
+use flotilla_base::threads::may_block;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Class, Client, Expect, kinds};
 use flotilla_topology::api::{Call, PdRequest, PdResponse, PeerCluster, Response, Status};
@@ -164,7 +165,7 @@ async fn ask_one(pd: &Client) -> Result<Status, String> {
     let answer = pd.call(Class::Bulk, kinds::PD_CALL, Bytes::from(call), DEADLINE).await;
     let unreadable = || failed(&"cannot parse the response; it may run a different version");
     let answer = answer.map_err(|error| failed(&error.without_address(pd.addr())))?;
-    let response = serde_json::from_slice(&answer);
+    let response = may_block(|| serde_json::from_slice(&answer));
     let response: Response = response.map_err(|_| unreadable())?;
     match &response.answer {
         PdResponse::NotLeader { .. } => Err(failed(&"not the leader")),

@@ -367,3 +367,15 @@ fn partitions_that_pd_will_not_create_are_named_with_their_setting() {
     assert!(warnings("").contains("with 1 partition, and not the declared 2: set `bootstrap.part"));
     assert_eq!(warnings("[settings.pd.bootstrap]\npartitions = 2"), "");
 }
+
+#[test]
+fn more_partitions_than_a_cluster_holds_get_a_warning_with_their_sum() {
+    let warning = |count: usize| {
+        let tables =
+            (0..count).map(|it| format!("[[namespace]]\nname = 'n{it}'\npartitions = 1024\n"));
+        let text = TWO_REGIONS.to_owned() + &String::from_iter(tables);
+        super::excess_groups(&flotilla_topology::plan::Deployment::parse(&text).unwrap())
+    };
+    assert_eq!(warning(1), None);
+    assert!(warning(5).unwrap().contains("5120 partitions"));
+}

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
@@ -48,6 +48,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Longest pause between rounds.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// A syncer's reports on single groups that are in flight. PD stores those that wait together.
+const REPORTS_MAX: usize = 256;
 
 /// Addresses kept from redirects, besides the configured ones: the leader and its predecessor.
 /// Older ones are useless where PDs get a new address at each start.
@@ -105,6 +108,7 @@ struct Core {
     checkpoints: Mutex<Vec<NodeCheckpoint>>,
     load: Mutex<Option<NodeLoad>>,
     reached_caps: Mutex<BTreeMap<String, u64>>,
+    reports: Semaphore,
     pds: Mutex<Pds>,
     map_file: Option<PathBuf>,
     /// The version of the map in the file. Locked during a write, so that an older map cannot
@@ -141,6 +145,7 @@ impl PdClient {
             checkpoints: Mutex::default(),
             load: Mutex::default(),
             reached_caps: Mutex::default(),
+            reports: Semaphore::new(REPORTS_MAX),
             pds: Mutex::new(Pds { configured: addrs, clients }),
             map_file: None,
             kept: tokio::sync::Mutex::default(),
@@ -360,6 +365,12 @@ impl Core {
             | PdRequest::ChangeUsers { .. }
             | PdRequest::RestoreUsers { .. } => (Class::Bulk, TRY_DEADLINE, CALL_DEADLINE),
             _ => (Class::Control, TRY_DEADLINE, CALL_DEADLINE),
+        };
+        let _turn = match request {
+            PdRequest::LearnerReady { .. } | PdRequest::RenewTenure { .. } => {
+                self.reports.acquire().await.ok()
+            }
+            _ => None,
         };
         let mut call = Call::new(request);
         (call.base.seen_epoch, call.base.process) = (self.seen_epoch(), self.process);

@@ -4,6 +4,7 @@ use super::plan;
 use crate::state::namespaces::check_spec;
 use crate::state::problems::named_groups;
 use crate::state::{Done, Refusal, State, refuse};
+use crate::state::{GROUPS_MAX, PARTITIONS_MAX};
 use flotilla_topology::api::{NamespaceInfo, NamespaceSpec, SchedulePlan};
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::policy::{Split, SplitPhase};
@@ -198,6 +199,14 @@ impl State {
             format!("node `{node}` gets {count} {replicas}, with about {}", format_size(bytes))
         }));
         lines.extend(self.skew_line(target, staging));
+        let partitions = self.info_of(staging).spec.partitions;
+        let groups = self.durable.groups.len() - target.spec.partitions as usize;
+        if partitions * 2 > PARTITIONS_MAX || groups + partitions as usize * 2 > GROUPS_MAX {
+            lines.push(format!(
+                "warning: it cannot be split again: a namespace has at most {PARTITIONS_MAX} \
+                 partitions, and a cluster {GROUPS_MAX} groups, including the old ones of a split"
+            ));
+        }
         if target.spec.partitions == 1 {
             lines.push("afterwards, keys that are used together must be in one slot".to_owned());
         }

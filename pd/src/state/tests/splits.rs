@@ -443,3 +443,12 @@ fn the_plan_and_the_check_for_room_use_the_measured_sizes_of_the_children() {
     assert!(skewed.contains("slots 8192-16383 gets 90 %"), "{skewed}");
     assert!(plan(&[1, 9], 300).contains("no room"));
 }
+
+#[test]
+fn the_plan_says_when_a_split_is_the_last_one_possible() {
+    let is_last = |partitions| {
+        let plan = send(&mut cluster(1), SplitRequest::Start { partitions, force: false });
+        format!("{plan:?}").contains("cannot be split again")
+    };
+    assert_eq!([512, 513].map(is_last), [false, true]);
+}
