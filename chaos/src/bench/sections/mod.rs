@@ -9,6 +9,7 @@
 //! | `ingest`, `ycsb` | a bulk load and YCSB's mixes on one `store` | Kvrocks |
 //! | `growth` | CPU and restart times of a large `store` | the same when it was small |
 //! | `idle` | CPU without clients | none |
+//! | `control_plane` | PD with 50 simulated nodes and 2,000 groups | none |
 //! | `linked` | SET throughput, and CPU per SET by role | a cluster alone |
 //! | `lag`, `stages` | lag seen by clients, and its stages | an `echo` through the relay |
 //! | `link_bytes` | link bytes for JSON written one key at a time | the same, pipelined |
@@ -22,6 +23,7 @@
 
 mod catch_up;
 mod clusters;
+mod control_plane;
 mod echo;
 mod figure;
 mod forwarding;
@@ -45,6 +47,7 @@ mod ycsb;
 
 pub use catch_up::{catch_up, catch_up_from_log};
 pub use clusters::{Linked, Region, Syncer};
+pub use control_plane::{ClusterSize, control_plane};
 pub use figure::{Bound, Figure};
 pub use forwarding::{forwarding, forwarding_by_partitions};
 pub use growth::growth;

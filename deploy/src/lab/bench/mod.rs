@@ -140,6 +140,14 @@ pub struct BenchArgs {
     #[arg(long, value_name = "KEYS", default_value_t = 3_000_000, requires = "sections",
         value_parser = clap::value_parser!(u32).range(100..=100_000_000))]
     ingest_keys: u32,
+    /// Nodes in the section `control-plane`.
+    #[arg(long, value_name = "N", default_value_t = 50, requires = "sections",
+        value_parser = clap::value_parser!(u16).range(4..=200))]
+    simulated_nodes: u16,
+    /// Groups in that section.
+    #[arg(long, value_name = "N", default_value_t = 2000, requires = "sections",
+        value_parser = clap::value_parser!(u32).range(1..=2048))]
+    simulated_groups: u32,
     /// Number of keys, with 1 KiB each, at the first size of the section `growth`.
     #[arg(long, value_name = "KEYS", default_value_t = 1_000_000, requires = "sections",
         value_parser = clap::value_parser!(u32).range(100..=100_000_000))]

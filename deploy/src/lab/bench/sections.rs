@@ -61,7 +61,9 @@ pub(super) enum Name {
     Ycsb,
     /// CPU per operation and time to restart of one node with 10 GB, beside the same with 1 GB.
     Growth,
-    /// All of these except growth.
+    /// CPU, memory and delays of a PD with --simulated-nodes and --simulated-groups.
+    ControlPlane,
+    /// All of these except growth and control-plane.
     All,
 }
 
@@ -157,6 +159,10 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
         let failed = |error| Section::failed(&word(Name::Idle), "", &error);
         done.push(Box::pin(run.idle()).await.unwrap_or_else(failed));
     }
+    if run.wants(Name::ControlPlane) {
+        let failed = |error| Section::failed(&word(Name::ControlPlane), "", &error);
+        done.push(Box::pin(run.control_plane()).await.unwrap_or_else(failed));
+    }
     for name in [Name::Ingest, Name::Ycsb, Name::Growth] {
         if run.wants(name) {
             let failed = |error| Section::failed(&word(name), "", &error);
@@ -208,7 +214,8 @@ impl<'a> Run<'a> {
 
     fn wants(&self, name: Name) -> bool {
         let asked = &self.args.sections;
-        let is_in_all = name != Name::Growth && asked.contains(&Name::All);
+        let is_in_all =
+            !matches!(name, Name::Growth | Name::ControlPlane) && asked.contains(&Name::All);
         name.runs_in(self.setup) && (asked.contains(&name) || is_in_all)
     }
 
@@ -479,6 +486,17 @@ impl<'a> Run<'a> {
             Section::measure(&self.method.config, [&name, "", &description], figures).await;
         clusters.stop().await;
         section
+    }
+
+    async fn control_plane(&self) -> anyhow::Result<Section> {
+        let (nodes, groups) = (self.args.simulated_nodes.into(), self.args.simulated_groups);
+        let size = sections::ClusterSize { nodes, groups };
+        let figures = Box::pin(sections::control_plane(&self.method, size, self.sample()));
+        let description = format!(
+            "A PD with {nodes} simulated nodes, {groups} synced groups, four peers and a dashboard."
+        );
+        let name = word(Name::ControlPlane);
+        Section::measure(&self.method.config, [&name, "", &description], figures).await
     }
 
     /// Starts two clusters, of which the first is the home. Also returns the second's forwarding port.

@@ -35,6 +35,17 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 }
 
 #[test]
+fn the_restart_of_a_syncer_makes_few_maps_whatever_the_number_of_groups() {
+    let _machine = alone();
+    for groups in ["300", "1200"] {
+        let size = ["--simulated-nodes", "5", "--simulated-groups", groups];
+        let (_, sections) = bench("control-plane", "pair", &size);
+        assert!(median(&sections[0], "restart_maps", "measured") <= 30.0, "{groups} groups");
+        assert_eq!(median(&sections[0], "false_silences", "measured"), 0.0, "{groups} groups");
+    }
+}
+
+#[test]
 #[ignore = "slow: run by make test-extra"]
 fn every_benchmark_section_has_its_controls_and_targets() {
     let _machine = alone();
@@ -59,7 +70,7 @@ fn every_benchmark_section_has_its_controls_and_targets() {
     };
     let all = sections.iter().flat_map(figures);
     let with_target: Vec<&Json> = all.filter(|figure| !figure["target"].is_null()).collect();
-    assert_eq!(with_target.len(), 35);
+    assert_eq!(with_target.len(), 38);
     // Only the lag may be missing, on a machine that is too slow for its load.
     for figure in with_target.iter().filter(|figure| figure["target"]["at_most"].is_null()) {
         assert!(figure["ratio"][0].as_f64().is_some_and(|ratio| ratio > 0.0), "{figure}");
