@@ -2,6 +2,9 @@
 //!
 //! The batches depend only on the restored state, the selection and the target's slots. A resumed
 //! restore therefore computes them again, and skips those that a group has.
+//!
+//! Groups load side by side, in *lanes*. A lane ends at each slot at which both a group of the source
+//! and one of the target end. A target with another routing has a single lane.
 
 use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
 use crate::contents::{self, WEIGHT_MAX};
@@ -15,11 +18,17 @@ use flotilla_group::messages::backup::{Answer, InPlaceStep, Step};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::SlotRange;
-use std::collections::BTreeMap;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Batches that are read ahead of the one being sent.
+/// Lanes that run at once: for each live node of the target, and in all. Each has a thread.
+const LANES_PER_NODE: usize = 4;
+const LANES_MAX: usize = 128;
+/// Batches of a lane that are read ahead of the one being sent.
 const BATCHES_AHEAD: usize = 2;
 /// Batches that are filled at once, each for another group.
 const OPEN_BATCHES_MAX: usize = 128;
@@ -65,13 +74,15 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub(super) async fn add(&mut self, cluster: &Cluster, batch: &Batch) -> Result<()> {
+    /// Adds a batch to a census that several lanes share.
+    pub(super) async fn add(sum: &Cell<Census>, cluster: &Cluster, batch: &Batch) -> Result<()> {
         let count = Step::InPlace(InPlaceStep::Count(batch.keys().cloned().collect()));
         let Answer::Count(found) = cluster.step(batch.group, count, LEADER_TIMEOUT).await? else {
             return Err(unexpected());
         };
-        self.existing += found;
-        self.missing += (batch.keys().count() as u64).saturating_sub(found);
+        let Census { existing, missing } = sum.get();
+        let missing = missing + (batch.keys().count() as u64).saturating_sub(found);
+        sum.set(Census { existing: existing + found, missing });
         Ok(())
     }
 
@@ -102,22 +113,45 @@ impl Batches {
         blocking(count).await.map_err(|error| self.replay.failed(&error))
     }
 
-    /// Passes every batch to `send`, in order. Returns the number of batches of each group.
+    /// Passes every batch to `send`, in order within each group. Returns the number of batches of
+    /// each group.
     pub(super) async fn each(
         &self,
-        mut send: impl AsyncFnMut(Batch) -> Result<()>,
+        cluster: &Cluster,
+        send: impl AsyncFn(Batch) -> Result<()>,
     ) -> Result<Vec<u64>> {
-        let ((batches, mut received), this) = (mpsc::channel(BATCHES_AHEAD), self.clone());
-        let read = blocking(move || this.read(&batches));
+        let nodes = cluster.map().nodes.iter().filter(|node| node.alive).count();
+        let targets = self.groups.iter().map(|(_, slots)| *slots);
+        let lanes = lanes(
+            self.source.partitions(),
+            targets.filter(|_| self.routing == self.source.routing),
+        );
+        let (this, mut counts) = (Arc::new(self.clone()), vec![0; self.groups.len()]);
+        let sent = stream::iter(lanes).map(|lane| this.send_lane(lane, &send));
+        let mut sent = sent.buffer_unordered((nodes.max(1) * LANES_PER_NODE).min(LANES_MAX));
+        while let Some(lane) = sent.try_next().await? {
+            lane.into_iter().for_each(|(index, (batches, _))| counts[index] = batches);
+        }
+        Ok(counts)
+    }
+
+    /// Returns the last number and checksum of each group that has got a batch, by its position.
+    async fn send_lane(
+        self: &Arc<Self>,
+        lane: Vec<GroupId>,
+        send: &impl AsyncFn(Batch) -> Result<()>,
+    ) -> Result<BTreeMap<usize, (u64, u32)>> {
+        let ((batches, mut received), this) = (mpsc::channel(BATCHES_AHEAD), Arc::clone(self));
+        let read = blocking(move || this.read(&lane, &batches));
         let send = async move {
-            let mut sent = vec![(0, 0); self.groups.len()];
+            let mut sent = BTreeMap::new();
             while let Some((index, pieces)) = received.recv().await {
-                let (group, number) = (self.groups[index].0, sent[index].0 + 1);
-                let checksum = crc32c::crc32c_append(sent[index].1, &Step::encode_pieces(&pieces));
-                sent[index] = (number, checksum);
+                let last: &mut (u64, u32) = sent.entry(index).or_default();
+                *last = (last.0 + 1, crc32c::crc32c_append(last.1, &Step::encode_pieces(&pieces)));
+                let (group, (number, checksum)) = (self.groups[index].0, *last);
                 send(Batch { index, group, number, checksum, pieces }).await?;
             }
-            Result::Ok(sent.into_iter().map(|(batches, _)| batches).collect())
+            Result::Ok(sent)
         };
         // A failed sender drops the receiver, which stops the reader.
         let (read, sent) = tokio::join!(read, send);
@@ -126,7 +160,11 @@ impl Batches {
         Ok(sent)
     }
 
-    fn read(&self, batches: &mpsc::Sender<(usize, Vec<Piece>)>) -> io::Result<()> {
+    fn read(
+        &self,
+        lane: &[GroupId],
+        batches: &mpsc::Sender<(usize, Vec<Piece>)>,
+    ) -> io::Result<()> {
         let Batches { replay, source, groups, routing, at_ms, .. } = self;
         let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::other("stopped"));
         // Under the source's routing, keys arrive group by group. Under another they alternate.
@@ -157,9 +195,37 @@ impl Batches {
             }
             self.selects(key)
         };
-        for (group, _) in source.partitions() {
-            contents::keys_where(&replay.rows(group), *at_ms, &selects, &mut add)?;
+        for group in lane {
+            contents::keys_where(&replay.rows(*group), *at_ms, &selects, &mut add)?;
         }
         open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
+    }
+}
+
+/// The source's groups of each lane. No two lanes have keys for the same target.
+fn lanes(
+    sources: Vec<(GroupId, SlotRange)>,
+    targets: impl Iterator<Item = SlotRange>,
+) -> Vec<Vec<GroupId>> {
+    let ends = BTreeSet::from_iter(targets.map(|slots| slots.last));
+    let lanes = sources.split_inclusive(|(_, slots)| ends.contains(&slots.last));
+    lanes.map(|lane| lane.iter().map(|(group, _)| *group).collect()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lane_ends_where_groups_of_both_sides_end() {
+        let sizes = |from: u32, into: u32| {
+            let sources =
+                (0..from).map(|it| (GroupId(it), SlotRange::partition(it, from))).collect();
+            let targets = (0..into).map(|it| SlotRange::partition(it, into));
+            Vec::from_iter(lanes(sources, targets).iter().map(Vec::len))
+        };
+        assert_eq!([sizes(4, 4), sizes(4, 16)], [[1; 4]; 2]);
+        assert_eq!([sizes(4, 2), sizes(4, 6)], [[2; 2]; 2]);
+        assert_eq!([sizes(4, 3), sizes(4, 0)], [[4]; 2]);
     }
 }

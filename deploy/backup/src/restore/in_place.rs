@@ -32,6 +32,7 @@ use flotilla_topology::regions::{AtRisk, History};
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::SlotRange;
 use serde::Serialize;
+use std::cell::Cell;
 
 /// Which keys to write.
 #[derive(Debug, Clone, Default)]
@@ -237,19 +238,21 @@ impl<'a> Target<'a> {
             groups: self.groups.clone(),
             routing: self.routing,
         };
-        let (total, mut done) = (batches.estimate_keys().await?, 0);
-        let mut advance = |batch: &Batch| {
-            done += batch.keys().count() as u64;
-            report(Phase::Loading, done, Some(total));
+        let (total, done) = (batches.estimate_keys().await?, Cell::new(0));
+        let advance = |batch: &Batch| {
+            done.set(done.get() + batch.keys().count() as u64);
+            report(Phase::Loading, done.get(), Some(total));
         };
         let (mut found, mut skipped) = (Census::default(), Census::default());
         if dry_run {
+            let counted = Cell::default();
             let count = async |batch: Batch| {
-                found.add(self.cluster, &batch).await.map(|()| advance(&batch))
+                Census::add(&counted, self.cluster, &batch).await.map(|()| advance(&batch))
             };
-            batches.each(count).await?;
+            batches.each(self.cluster, count).await?;
+            found = counted.get();
         } else {
-            let sent = self.send(&batches, &run, &mut advance).await;
+            let sent = self.send(&batches, &run, &advance).await;
             let advice = "; the keys that were written stay, and the same command resumes";
             let ended;
             (ended, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
@@ -291,18 +294,18 @@ impl<'a> Target<'a> {
         &self,
         batches: &Batches,
         run: &InPlaceRun,
-        advance: &mut dyn FnMut(&Batch),
+        advance: &dyn Fn(&Batch),
     ) -> Result<(Vec<InPlaceRun>, Census)> {
         let (cluster, attempt) = (self.cluster, run.progress.attempt);
-        let (begun, mut skipped) =
-            (self.in_all_groups(InPlaceStep::Begin(run.clone())).await?, Census::default());
+        let (begun, skipped) =
+            (self.in_all_groups(InPlaceStep::Begin(run.clone())).await?, Cell::default());
         let catches_up = run.only_missing && !self.options.force;
         let send = async |batch: Batch| {
             advance(&batch);
             let (number, checksum) = (batch.number, batch.checksum);
             let mut has = begun[batch.index].progress;
             if number <= has.batches {
-                skipped.add(cluster, &batch).await?;
+                Census::add(&skipped, cluster, &batch).await?;
             } else {
                 let Batch { group, pieces, .. } = batch;
                 let write =
@@ -311,11 +314,11 @@ impl<'a> Target<'a> {
             }
             super::check_checksum(has, number, checksum)
         };
-        batches.each(send).await?;
+        batches.each(cluster, send).await?;
         // A rebuild ends with `finish`, once all clusters have its keys.
         let last =
             if run.rebuilds { InPlaceStep::Inspect } else { InPlaceStep::Finish { attempt } };
-        Ok((self.in_all_groups(last).await?, skipped))
+        Ok((self.in_all_groups(last).await?, skipped.get()))
     }
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.

@@ -42,6 +42,7 @@ use flotilla_topology::routing::Routing;
 use futures::{StreamExt, TryStreamExt, stream};
 use plan::GroupState;
 use serde::Serialize;
+use std::cell::Cell;
 use std::path::PathBuf;
 
 const UNFINISHED: &str =
@@ -334,8 +335,9 @@ async fn check_still_restored(
     target: &Target,
     replay: &Replay,
 ) -> Result<Option<String>> {
-    let (mut found, batches) = (Census::default(), target.batches(replay, wall_ms()));
-    batches.each(async |batch: Batch| found.add(cluster, &batch).await).await?;
+    let (found, batches) = (Cell::default(), target.batches(replay, wall_ms()));
+    batches.each(cluster, async |batch: Batch| Census::add(&found, cluster, &batch).await).await?;
+    let found = found.get();
     let gone = format!(
         "{} keys of the earlier restore are gone: --in-place --only-missing brings them back",
         found.missing
@@ -443,20 +445,21 @@ async fn load(
     replay: &Replay,
     report: Report<'_>,
 ) -> Result<(u64, Vec<u64>)> {
-    let (attempt, mut keys) = (target.progress.attempt, 0);
+    let (attempt, keys) = (target.progress.attempt, Cell::new(0));
     let send = async |batch: Batch| {
-        keys += batch.keys().count() as u64;
+        let count = batch.keys().count() as u64;
         let Batch { index, group, number, checksum, pieces } = batch;
         let mut has = target.groups[index].progress;
         if has.is_none_or(|has| number > has.batches) {
             let load = Step::Load { attempt, batch: number, checksum, pieces };
             has = step(cluster, group, load).await?.0;
         }
-        report(Phase::Loading, keys, None);
+        keys.set(keys.get() + count);
+        report(Phase::Loading, keys.get(), None);
         check_checksum(has.unwrap_or_default(), number, checksum)
     };
-    let batches = target.batches(replay, 0).each(send).await?;
-    Ok((keys, batches))
+    let batches = target.batches(replay, 0).each(cluster, send).await?;
+    Ok((keys.get(), batches))
 }
 
 async fn lock(cluster: &Cluster, targets: &mut [Target]) -> Result<()> {
