@@ -157,9 +157,7 @@ async fn serve(
         )));
     }
     // A fenced peer is refused only in the handshake, after it has been told the homes.
-    if host.homes(peer.cluster).is_none() {
-        host.admits(peer.cluster).map_err(LinkError::Identity)?;
-    }
+    admits(&**host, peer.cluster, Purpose::Guest).map_err(LinkError::Identity)?;
     let _permit = permits.try_acquire().map_err(|_| LinkError::Full)?;
     // The first stream is the control stream. Nothing is accepted before its handshake.
     let exchanged = timeout(HANDSHAKE_TIMEOUT, exchange_hellos(connection, &**host, &peer));
