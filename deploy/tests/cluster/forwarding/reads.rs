@@ -143,12 +143,26 @@ fn a_watched_lock_is_read_by_the_clock_of_the_home() {
         ensure(run(&mut east, "EXISTS lock") == "1", &replies).map(|()| replies)
     });
     assert_eq!(replies, "OK; east; OK; nil", "only the watched read has the home's time");
+    demo.stop();
+}
 
-    demo.moves_home(&["switchover", "--to", "west"]);
-    await_writes(&demo, "east");
-    let mut behind = connect(&demo, "east");
-    assert_eq!(behind.call("SET window 5 PX 500"), "OK");
-    demo.redis("west", 0).becomes(&["EXISTS", "window"], "0");
-    assert_eq!(pipelined(&mut behind, "WATCH window; GET window"), "OK; nil");
+#[test]
+fn a_watched_key_that_has_expired_only_at_the_home_is_gone() {
+    let _machine = light();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
+    demo.ctl(&["kill", "east"]);
+    set_clocks(&demo, "east", 2_000);
+    demo.ctl(&["restart", "east"]);
+    assign_home(&demo);
+    let (mut east, mut west) = (demo.redis("east", 0), connect(&demo, "west"));
+    let watched = eventually("west still has the key after the watched read", || {
+        assert_eq!(west.call("UNWATCH"), "OK");
+        assert_eq!(run(&mut east, "SET window 5 PX 3000"), "OK");
+        east.becomes(&["EXISTS", "window"], "0");
+        let replies = pipelined(&mut west, "WATCH window; GET window");
+        let is_here = run(&mut demo.redis("west", 0), "EXISTS window") == "1";
+        ensure(is_here && replies.starts_with("OK"), &replies).map(|()| replies)
+    });
+    assert_eq!(watched, "OK; nil");
     demo.stop();
 }

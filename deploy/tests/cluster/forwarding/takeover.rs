@@ -105,3 +105,23 @@ fn writes_in_flight_are_applied_once_and_answered_when_the_home_is_killed() {
     demo.verify_equal();
     demo.stop();
 }
+
+#[test]
+fn with_a_short_forwarding_wait_a_late_takeover_is_not_awaited() {
+    let _machine = alone();
+    let line = "--witness --nodes 1 --partitions 1 --rtt 20ms --set forwarding_wait=4500ms";
+    let demo = Demo::start(&words(line));
+    assign_home(&demo);
+    demo.automate(&["--wait-regions", "1"]);
+    demo.is_protected("east");
+    await_writes(&demo, "west");
+    let mut west = connect(&demo, "west");
+    demo.ctl(&["kill", "witness"]);
+    // The write leaves before the link is known to be silent, and no takeover can follow.
+    demo.ctl(&["pause", "east"]);
+    let (began, reply) = (Instant::now(), west.call("INCR once"));
+    assert!(reply.starts_with("UNKNOWN") || reply.starts_with("TRYAGAIN"), "{reply}");
+    assert!(began.elapsed() < CLIENT_TIMEOUT, "{reply} after {:?}", began.elapsed());
+    demo.ctl(&["resume", "east"]);
+    demo.stop();
+}
