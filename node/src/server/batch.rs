@@ -142,6 +142,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
         let count = requests.len();
         self.is_single = count == 1;
+        self.continue_refusal();
         self.slots = Vec::with_capacity(count);
         self.sub_batch = Vec::with_capacity(count);
         self.answers = Vec::with_capacity(count);

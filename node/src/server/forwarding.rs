@@ -60,6 +60,8 @@ pub(super) struct Forwarded {
     pub(super) watches_an_expiry: bool,
     /// The start of the batch whose read last got `-LOADING`, and that reply.
     pub(super) refused_read: Option<Box<(Instant, Reply)>>,
+    /// More input was waiting behind that batch, so the same pipeline may continue in the next.
+    pub(super) is_refusal_continued: bool,
     /// When its last write that may have been applied was answered.
     pub(super) written: Option<Instant>,
 }

@@ -118,6 +118,11 @@ fn a_database_without_a_home_is_named_in_the_status_or_refused() {
     // After -LOADING, redis-py would repeat the write.
     let replies = pipelined(&mut connect(&demo, "west"), "INCR n; SELECT 3; GET k");
     assert_begins(&replies, "1; OK; TRYAGAIN not read");
+    // The write of this one is in a later batch than the read.
+    let (mut west, pings) = (connect(&demo, "west"), "PING; ".repeat(1100));
+    let replies = pipelined(&mut west, &format!("SELECT 3; GET k; {pings}SELECT 0; INCR n"));
+    assert_begins(replies.rsplit("; ").next().unwrap(), "LOADING");
+    assert_eq!(pipelined(&mut west, "SELECT 0; INCR n"), "OK; 2");
     eventually("the status names a database whose reads are refused", || {
         assert_begins(&pipelined(&mut connect(&demo, "west"), "SELECT 3; GET k"), "OK; LOADING");
         let status = output_text(&demo.tool(&["status"]));

@@ -109,7 +109,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             return Reply::error([b"TRYAGAIN not read:", cause].concat());
         }
         forwarded.refused_read = Some(Box::new((self.started, reply.clone())));
+        forwarded.is_refusal_continued = !self.socket.input.buffer.is_empty();
         reply
+    }
+
+    /// Makes a read that was refused earlier in the same pipeline count for this batch too.
+    #[inline]
+    pub(super) fn continue_refusal(&mut self) {
+        let forwarded = &mut self.session.forwarded;
+        if forwarded.is_refusal_continued {
+            forwarded.is_refusal_continued = !self.socket.input.buffer.is_empty();
+            forwarded.refused_read.iter_mut().for_each(|refused| refused.0 = self.started);
+        }
     }
 
     /// Whether reads go to the home, or the reply to each. `are_portable` says that they can.
