@@ -23,7 +23,7 @@ use super::backend::{ClientPort, SessionView};
 use super::batch_limits::{BatchLimits, Executed, out_of_memory};
 use super::blocked::{BlockedClient, Ended};
 use super::deadline::{Deadline, within_deadline};
-use super::forwarding::needs_home;
+use super::forwarding::{Past, needs_home};
 use super::local;
 use super::scripting;
 use super::session::{Session, Silence};
@@ -142,7 +142,6 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let last_subscription = requests.iter().rposition(|words| pushes::subscribes(words));
         let count = requests.len();
         self.is_single = count == 1;
-        self.continue_refusal();
         self.slots = Vec::with_capacity(count);
         self.sub_batch = Vec::with_capacity(count);
         self.answers = Vec::with_capacity(count);
@@ -362,7 +361,10 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         record.update(|state| state.command = command.spec.name);
         let blocked = BlockedClient::begin(shared.clone(), record.clone());
         let mut served = match self.session.is_forwarding() && needs_home(&command) {
-            true => shared.forwarder().clone().wait_for_home(view, command.clone(), blocked),
+            true => {
+                self.session.forwarded.past = Past::Written;
+                shared.forwarder().clone().wait_for_home(view, command.clone(), blocked)
+            }
             false => shared.backend.clone().wait(view, command.clone(), blocked),
         };
         let (mut users, mut denial) = (shared.users.watch(), None);

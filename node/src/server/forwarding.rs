@@ -16,7 +16,6 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// Executes requests in the home of their namespace, which may be this cluster.
@@ -58,12 +57,19 @@ pub(super) struct Forwarded {
     pub(super) watched_home: Option<Home>,
     /// This cluster's copy of a key that it has watched since then has an expiry.
     pub(super) watches_an_expiry: bool,
-    /// The start of the batch whose read last got `-LOADING`, and that reply.
-    pub(super) refused_read: Option<Box<(Instant, Reply)>>,
-    /// More input was waiting behind that batch, so the same pipeline may continue in the next.
-    pub(super) is_refusal_continued: bool,
-    /// When its last write that may have been applied was answered.
-    pub(super) written: Option<Instant>,
+    pub(super) past: Past,
+}
+
+/// A connection either writes or has reads refused with `-LOADING`, but never both. redis-py repeats
+/// a whole pipeline after that reply, and a server cannot tell where a pipeline ends.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Past {
+    #[default]
+    Neither,
+    /// A write may have been applied, so reads are refused with `-TRYAGAIN`.
+    Written,
+    /// A read has got `-LOADING`, so writes need a new connection.
+    Loading,
 }
 
 /// Consecutive requests of one connection.

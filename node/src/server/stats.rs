@@ -76,7 +76,7 @@ struct Rate {
 }
 
 /// Why connections were closed, other than by the client.
-pub(super) const CLOSE_REASONS: [&str; 10] = [
+pub(super) const CLOSE_REASONS: [&str; 11] = [
     "protocol",
     "output_limit",
     "output_stall",
@@ -86,6 +86,7 @@ pub(super) const CLOSE_REASONS: [&str; 10] = [
     "killed",
     "message_gap",
     "home_moved",
+    "loading",
     "shutdown",
 ];
 

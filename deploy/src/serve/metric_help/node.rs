@@ -28,12 +28,12 @@ const CLIENTS_AND_COMMANDS: &[Metric] = &[
     counter(
         "flotilla_clients_closed_total",
         "`reason`: `protocol`, `output_limit`, `output_stall`, `idle`, `stranger`, `memory`, \
-         `killed`, `message_gap`, `home_moved`, `shutdown`",
+         `killed`, `message_gap`, `home_moved`, `loading`, `shutdown`",
         "Connections that the node closed. `output_limit` and `message_gap` are [subscribers that \
          fell behind](limits.md#pubsub). `output_stall` is a client that stopped reading, and \
          `stranger` one that did not authenticate in time. `memory` is one whose request did not \
          fit `limits.clients_memory_max`, or that stopped reading while another reply needed its \
-         memory.",
+         memory. `loading` wrote to the forwarding port after `-LOADING`.",
     ),
     counter(
         "flotilla_client_tls_failures_total",

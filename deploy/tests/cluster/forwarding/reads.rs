@@ -1,7 +1,7 @@
 //! What the port reads while the home is away, the local copy is empty, or the clocks differ.
 
 use super::{
-    assert_begins, assign_home, await_blocked, await_writes, connect, pipelined, set_noise,
+    assert_begins, assign_home, await_blocked, await_writes, connect, pipelined, set_noise, total,
 };
 use crate::harness::{
     Connection, Demo, Process, ensure, eventually, light, output_text, run, words,
@@ -97,6 +97,7 @@ fn a_wiped_region_misses_no_key_grants_no_lock_and_reads_at_the_home_while_it_lo
     });
     assert!(rejoin.wait().success(), "{}", rejoin.output());
     await_writes(&demo, "west");
+    let mut west = connect(&demo, "west");
     assert_eq!(pipelined(&mut west, "SET lock west NX; GET lock; INCR n"), "nil; east; 1");
     demo.ctl(&words("cut east west"));
     assert_eq!(read_stored(&mut west), Ok(()), "reads are local again");
@@ -118,11 +119,13 @@ fn a_database_without_a_home_is_named_in_the_status_or_refused() {
     // After -LOADING, redis-py would repeat the write.
     let replies = pipelined(&mut connect(&demo, "west"), "INCR n; SELECT 3; GET k");
     assert_begins(&replies, "1; OK; TRYAGAIN not read");
-    // The write of this one is in a later batch than the read.
-    let (mut west, pings) = (connect(&demo, "west"), "PING; ".repeat(1100));
-    let replies = pipelined(&mut west, &format!("SELECT 3; GET k; {pings}SELECT 0; INCR n"));
-    assert_begins(replies.rsplit("; ").next().unwrap(), "LOADING");
-    assert_eq!(pipelined(&mut west, "SELECT 0; INCR n"), "OK; 2");
+    // The rest of a pipeline can arrive after the node has answered its start.
+    let mut west = connect(&demo, "west");
+    assert_begins(&pipelined(&mut west, "SELECT 3; GET k"), "OK; LOADING");
+    assert_begins(&pipelined(&mut west, "SELECT 0; INCR n"), "OK; TRYAGAIN not applied");
+    assert_eq!(west.rest(), "");
+    assert_eq!(total(&demo, "west", r#"flotilla_clients_closed_total{reason="loading""#), 1);
+    assert_eq!(connect(&demo, "west").call("INCR n"), "2");
     eventually("the status names a database whose reads are refused", || {
         assert_begins(&pipelined(&mut connect(&demo, "west"), "SELECT 3; GET k"), "OK; LOADING");
         let status = output_text(&demo.tool(&["status"]));

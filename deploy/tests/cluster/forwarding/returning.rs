@@ -124,13 +124,13 @@ fn every_node_reads_a_write_that_its_region_has_not_received() {
     demo.ctl(&["heal"]);
     let open =
         || [0, 1, 2, 3].map(|node| Connection::new(&demo.address("west", node, "forwarding")));
-    let (mut nodes, mut count) = (open(), 0);
-    for node in &mut nodes {
+    for mut node in open() {
         eventually("the node reads at the home", || {
             let reply = node.call("GET stored");
             ensure(reply == "v", reply)
         });
     }
+    let (mut nodes, mut count) = (open(), 0);
     write_and_read_everywhere(&mut nodes, &mut count);
     assert_eq!(demo.redis("west", 0).call(&["EXISTS", "count"]), "0");
 

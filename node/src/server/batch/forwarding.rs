@@ -11,7 +11,8 @@ use super::{Batch, Slot, within_deadline};
 use crate::server::backend::SessionView;
 use crate::server::batch_limits::{BatchLimits, Executed};
 use crate::server::forwarding::{
-    HomeReplies, HomeRequest, ReadSource, is_message, is_portable_read, needs_home, watches_in,
+    HomeReplies, HomeRequest, Past, ReadSource, is_message, is_portable_read, needs_home,
+    watches_in,
 };
 use crate::server::socket::End;
 use crate::server::transaction::{Closed, FOREIGN_GROUP};
@@ -21,12 +22,11 @@ use flotilla_group::messages::transaction::{Transaction, Watch};
 use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::Reply;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A command may belong to the same pipeline as a write that was answered this long before.
-const PIPELINE_PAUSE_MAX: Duration = Duration::from_secs(5);
 const LOADING: &[u8] = b"LOADING";
+const CLOSES_AFTER_LOADING: &str =
+    "TRYAGAIN not applied: this connection has been answered LOADING, and closes: reconnect";
 
 /// What the next request to the home needs besides the commands of the sub-batch.
 #[derive(Default)]
@@ -99,28 +99,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Keeps `-LOADING` out of a pipeline that writes, because redis-py would send all of it again.
-    /// After a write the read gets another error, and before one the write is refused too.
+    /// The reply to a read that cannot be served: see [`Past`].
     fn refuse_read(&mut self, reply: Reply) -> Reply {
         let Reply::Error(line) = &reply else { return reply };
         let Some(cause) = line.strip_prefix(LOADING) else { return reply };
-        let forwarded = &mut self.session.forwarded;
-        if forwarded.written.is_some_and(|at| at + PIPELINE_PAUSE_MAX > self.started) {
+        if self.session.forwarded.past == Past::Written {
             return Reply::error([b"TRYAGAIN not read:", cause].concat());
         }
-        forwarded.refused_read = Some(Box::new((self.started, reply.clone())));
-        forwarded.is_refusal_continued = !self.socket.input.buffer.is_empty();
+        self.session.forwarded.past = Past::Loading;
         reply
-    }
-
-    /// Makes a read that was refused earlier in the same pipeline count for this batch too.
-    #[inline]
-    pub(super) fn continue_refusal(&mut self) {
-        let forwarded = &mut self.session.forwarded;
-        if forwarded.is_refusal_continued {
-            forwarded.is_refusal_continued = !self.socket.input.buffer.is_empty();
-            forwarded.refused_read.iter_mut().for_each(|refused| refused.0 = self.started);
-        }
     }
 
     /// Whether reads go to the home, or the reply to each. `are_portable` says that they can.
@@ -143,17 +130,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// The reply to writes that follow a refused read. They must not wait and then succeed.
+    /// The reply to writes that follow `-LOADING`. Once they could succeed, the connection closes.
     async fn refusal_of_writes(&mut self, view: SessionView) -> Option<Reply> {
-        match self.session.forwarded.refused_read.take()? {
-            refused if refused.0 == self.started => {
-                Some(self.session.forwarded.refused_read.insert(refused).1.clone())
+        if self.session.forwarded.past != Past::Loading {
+            return None;
+        }
+        match self.goes_home(view, false).await {
+            Err(Reply::Error(line)) if line.starts_with(LOADING) => Some(Reply::Error(line)),
+            _ => {
+                self.end = Some(End::Because("loading"));
+                Some(Reply::error(CLOSES_AFTER_LOADING))
             }
-            _ => self
-                .goes_home(view, false)
-                .await
-                .err()
-                .filter(|_| self.session.forwarded.refused_read.is_some()),
         }
     }
 
@@ -345,7 +332,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         if is_read {
             done.replies = done.replies.into_iter().map(|it| self.refuse_read(it)).collect();
         } else if done.unapplied.len() < done.replies.len() {
-            self.session.forwarded.written = Some(Instant::now());
+            self.session.forwarded.past = Past::Written;
         }
         if self.session.presence.has_closed() && done.replies.iter().any(Reply::is_try_again) {
             self.end = Some(End::Closing); // the rest of the pipeline would follow a gap
