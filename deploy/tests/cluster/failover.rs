@@ -15,6 +15,7 @@ mod failover_on_etcd;
 pub mod gates;
 mod home_takeover;
 mod homes;
+mod many_groups;
 mod rebuilt_origin;
 mod recover;
 mod returning_regions;

@@ -16,6 +16,11 @@ pub fn next_tick(period: Duration) -> Sleep {
     sleep_until(now + time_left(now.saturating_duration_since(origin), period))
 }
 
+/// The time until the wall clock's next full second, for work that several processes do together.
+pub fn until_full_second() -> Duration {
+    time_left(Duration::from_millis(crate::clock::wall_ms()), Duration::from_secs(1))
+}
+
 fn time_left(elapsed: Duration, period: Duration) -> Duration {
     let passed = elapsed.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
     period - Duration::from_nanos(u64::try_from(passed).unwrap_or(0))

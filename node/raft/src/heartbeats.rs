@@ -25,11 +25,16 @@ pub(crate) async fn run(
     interval: Duration,
 ) {
     let (mut sent, mut slow_beats): (Option<Moment>, u32) = (None, 0);
+    let mut has_paused = false;
     while beats.wait_for(|beats| *beats).await.is_ok() {
+        // A leader that wakes has just contacted its members, and often parks again at once.
+        if std::mem::take(&mut has_paused) {
+            tokio::time::sleep(interval * (SLOW_FACTOR - 1)).await;
+        }
         next_tick(interval * if slow_beats > 0 { SLOW_FACTOR } else { 1 }).await;
         // A heartbeat would wake the followers of a group that has parked meanwhile.
         if !*beats.borrow() {
-            sent = None;
+            (sent, slow_beats, has_paused) = (None, 0, true);
             continue;
         }
         let is_late = sent.is_some_and(|sent| reader.leads_since(sent).is_none());

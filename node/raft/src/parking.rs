@@ -19,8 +19,8 @@
 //! requests nor grants votes.
 //!
 //! Syncers get the coalesced heartbeats too. They can refuse to park, but are no part of a
-//! majority. A leader that wakes only for background entries parks again as soon as all members
-//! have them, because no client is expected to follow.
+//! majority. Background entries do not count as use: an otherwise idle leader parks as soon as all
+//! members have them, because no client is expected to follow.
 
 use crate::types::Settings;
 use flotilla_topology::ids::ReplicaId;
@@ -29,8 +29,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
-/// How long a leader that woke only for background entries stays awake after the last one. Members
-/// learn of a commit up to 50 ms late, and would refuse to park before that.
+/// How long an idle leader stays awake after a background entry. Members learn of a commit up to
+/// 50 ms late, and would refuse to park before that.
 const BACKGROUND_IDLE: Duration = Duration::from_millis(100);
 
 /// The position at which a group parks: the end of the leader's log, committed and applied. A
@@ -90,6 +90,15 @@ enum State {
     },
 }
 
+/// What a leader has done lately.
+#[derive(Default)]
+struct Activity {
+    /// The last round that followed a read or a proposal.
+    used_at: Option<Instant>,
+    /// When a background entry was last proposed, unless the leader was used or has parked since.
+    background_at: Option<Instant>,
+}
+
 const AWAKE: u8 = 0;
 const WAKING: u8 = 1;
 const PARKED: u8 = 2;
@@ -101,9 +110,8 @@ pub(crate) struct Parking {
     /// Whether there was a read or a proposal since the last round.
     used: AtomicBool,
     state: Mutex<State>,
-    /// The position at which the leader woke, if it has had only background entries since. Locked
-    /// after `state`.
-    background_after: Mutex<Option<ParkPosition>>,
+    /// Locked after `state`.
+    activity: Mutex<Activity>,
     /// Starts or stops the replica's timers. Called under the lock, so in the order of the changes.
     run_timers: Box<dyn Fn(bool) + Send + Sync>,
 }
@@ -113,13 +121,7 @@ impl Parking {
     pub(crate) fn new(run_timers: impl Fn(bool) + Send + Sync + 'static) -> Parking {
         let state = Mutex::new(State::Awake { position: None, not_before: None });
         let (mode, used) = (AtomicU8::new(AWAKE), AtomicBool::new(false));
-        Parking {
-            mode,
-            used,
-            state,
-            background_after: Mutex::default(),
-            run_timers: Box::new(run_timers),
-        }
+        Parking { mode, used, state, activity: Mutex::default(), run_timers: Box::new(run_timers) }
     }
 
     /// Records a read or a proposal. Returns true if the caller must first wait for a majority to
@@ -129,6 +131,11 @@ impl Parking {
             self.used.store(true, Ordering::Relaxed);
         }
         !self.is_awake()
+    }
+
+    /// Records the proposal of an entry that no client has asked for.
+    pub(crate) fn note_background(&self, now: Instant) {
+        self.activity.lock().background_at = Some(now);
     }
 
     /// Whether the replica is neither parked nor waking.
@@ -150,23 +157,13 @@ impl Parking {
         }
     }
 
-    /// Wakes a parked leader. Returns true if it was one; it must then send a heartbeat.
+    /// Wakes a parked leader. Returns true if it was one; it must then contact its members.
     pub(crate) fn wake_leader(&self) -> bool {
-        self.wake(false)
-    }
-
-    /// As [`Parking::wake_leader`], for an entry that no client has asked for.
-    pub(crate) fn wake_for_background(&self) -> bool {
-        self.wake(true)
-    }
-
-    fn wake(&self, for_background: bool) -> bool {
         if !self.is_parked() {
             return false;
         }
         let mut state = self.state.lock();
-        let State::Leads { position, .. } = *state else { return false };
-        *self.background_after.lock() = for_background.then_some(position);
+        let State::Leads { .. } = *state else { return false };
         (self.run_timers)(true);
         self.set(&mut state, State::Waking { not_before: None });
         true
@@ -209,8 +206,10 @@ impl Parking {
     ) -> bool {
         let used = self.used.swap(false, Ordering::Relaxed);
         let mut state = self.state.lock();
-        let mut background_after = self.background_after.lock();
-        background_after.take_if(|_| used);
+        let mut activity = self.activity.lock();
+        if used {
+            *activity = Activity { used_at: Some(now), background_at: None };
+        }
         match &mut *state {
             State::Awake { position: before, not_before } => {
                 let Some(position) = position.filter(|_| !used) else {
@@ -223,14 +222,14 @@ impl Parking {
                 });
                 let may = not_before.is_none_or(|at| now >= at);
                 let parks = settings.park_after_ms > 0 && may;
-                let mut idle = Duration::from_millis(settings.park_after_ms);
-                if background_after.is_some_and(|at| at.term == position.term && at != position) {
-                    idle = idle.min(BACKGROUND_IDLE);
-                }
-                if !parks || now < since + idle {
+                let idle = Duration::from_millis(settings.park_after_ms);
+                let is_settled = |at: Instant| now >= since.max(at) + BACKGROUND_IDLE;
+                let is_unused = activity.used_at.is_none_or(|at| now >= at + idle);
+                let is_idle = is_unused && activity.background_at.is_some_and(is_settled);
+                if !parks || !(is_idle || now >= since + idle) {
                     return false;
                 }
-                *background_after = None;
+                activity.background_at = None;
                 (self.run_timers)(false);
                 let heard = voters.map(|voter| (voter, now)).collect();
                 self.set(&mut state, State::Leads { position, heard });

@@ -55,7 +55,7 @@ impl Demo {
     }
 
     /// A time in the `flotilla lag` of a cluster with one peer.
-    fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
+    pub fn safe_time_of(&self, cluster: &str, field: &str) -> Result<u64, String> {
         let output = self.tool(&["lag", "--json"]);
         let links: Json =
             serde_json::from_slice(&output.stdout).map_err(|_| output_text(&output))?;

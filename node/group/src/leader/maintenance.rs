@@ -4,8 +4,8 @@
 //! clusters so that they can garbage-collect; safety never depends on it. A group ticks once a
 //! second while garbage awaits collection, or when an entry with effects has advanced its
 //! timestamps or version vector since the last tick. Ticks from other clusters do not count, or two
-//! clusters would trigger each other forever. A group with a home always ticks once a second, and
-//! any other idle group every 30 seconds.
+//! clusters would trigger each other forever. A home always ticks once a second, and any other idle
+//! group every 30 seconds.
 //!
 //! Under the `local` expiration policy, a tick that follows the expiry of strings also carries the
 //! horizon up to which replicas drop them. There is at most one a second, and none while nothing
@@ -22,6 +22,7 @@ use crate::sync::live_set::{self, LiveSet};
 use crate::sync::lost_histories::LostHistories;
 use crate::sync::{cursor, incarnation, reconcile};
 use flotilla_base::flaws::{self, Flaw};
+use flotilla_base::ticks::until_full_second;
 use flotilla_eval::{EarlierExpirySearch, EvalContext, GcCursor, GcRules, Txn, notify};
 use flotilla_model::Synced;
 use flotilla_model::view::{Rows, View};
@@ -46,12 +47,14 @@ pub const TICK_INTERVAL_IDLE: Duration = Duration::from_secs(30);
 pub struct Maintenance {
     /// An entry with effects was written since the last tick.
     pub moved: bool,
-    /// The namespace has a home, so a failover needs a current safe time.
-    pub(super) has_home: bool,
+    /// This cluster is the home, so a failover needs a current safe time of it.
+    pub(super) is_home: bool,
     has_garbage: bool,
     /// There are other live clusters.
     linked: bool,
     ticked: Option<Instant>,
+    /// The second of the wall clock in which a home last ticked.
+    ticked_second: u64,
     /// The previous step did nothing but tick, so this one must collect.
     ticked_alone: bool,
     collected_at: Option<Instant>,
@@ -71,9 +74,15 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
-    /// Whether the group is linked and has nothing to do but tick every [`TICK_INTERVAL_IDLE`].
+    /// Whether the group is linked and has nothing to do but tick.
     pub(crate) fn only_ticks(&self) -> bool {
-        self.linked && !(self.has_garbage || self.moved || self.has_home || self.indexing)
+        self.linked && !(self.has_garbage || self.moved || self.indexing)
+    }
+
+    /// The time until a home ticks again. It does so at each full second, when its syncer records
+    /// the peers' acknowledgements, so that an idle group wakes once for both.
+    pub(crate) fn next_home_tick(&self) -> Option<Duration> {
+        (self.is_home && self.linked).then(until_full_second)
     }
 
     /// Evaluates the maintenance that is due into the open entry, which must be empty.
@@ -113,13 +122,15 @@ impl Maintenance {
             return Ok(());
         }
         let due = |at: Option<Instant>, interval| at.is_none_or(|at| clock.now >= at + interval);
-        let busy = self.has_garbage || self.moved || self.has_home;
+        let busy = self.has_garbage || self.moved || self.is_home;
         let interval = if busy { TICK_INTERVAL } else { TICK_INTERVAL_IDLE };
         let may_tick_alone = !std::mem::take(&mut self.ticked_alone);
         // Tick first, based on the previous GC step. A collector that always has work must not keep
         // peers from learning this group's watermark.
-        if self.linked && due(self.ticked, interval) {
-            self.ticked = Some(clock.now);
+        let second = clock.wall_ms / 1000;
+        let is_new_second = self.is_home && second != self.ticked_second;
+        if self.linked && (is_new_second || due(self.ticked, interval)) {
+            (self.ticked, self.ticked_second) = (Some(clock.now), second);
             self.moved = false;
             tick(proposer, clock);
             // With collected rows in its entry, a tick counts as a write that peers lack. After a

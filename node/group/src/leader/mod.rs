@@ -641,7 +641,7 @@ impl Leader {
         self.follow_history(rows, clock)?;
         self.gate
             .end_hold(clock, self.rollback_detection == rollback_detection::Tracking::Confirmed);
-        self.maintenance.has_home = self.policy.has_home;
+        self.maintenance.is_home = self.policy.has_home && !self.gate.is_elsewhere();
         // Maintenance changes nothing visible. A watch knows by itself when its key expires.
         self.run.overlay.watches.mute(true);
         let (began, written) = (self.run.now(), self.run.rows_written);

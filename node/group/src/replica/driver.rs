@@ -9,6 +9,7 @@
 
 use crate::context::GroupContext;
 use crate::leader::large::SnapshotRefused;
+use crate::leader::maintenance::Maintenance;
 use crate::leader::old_values::{Published, Snapshot};
 use crate::leader::split::SharedOrder;
 use crate::leader::{Leader, LeaderClock, Work, pacing};
@@ -389,11 +390,12 @@ impl Evaluator {
         if maintenance.is_some_and(|maintenance| maintenance.pressing || maintenance.indexing) {
             return Some(HOUSEKEEPING_INTERVAL_PRESSED);
         }
-        let idle = self.is_idle().then_some(HOUSEKEEPING_INTERVAL_IDLE);
+        let tick = maintenance.and_then(Maintenance::next_home_tick);
+        let idle = self.is_idle().then(|| tick.unwrap_or(HOUSEKEEPING_INTERVAL_IDLE));
         let Some(expiry) = maintenance.and_then(|maintenance| maintenance.next_expiry) else {
             return idle;
         };
-        Some(expiry.clamp(HOUSEKEEPING_INTERVAL_PRESSED, idle.unwrap_or(HOUSEKEEPING_INTERVAL)))
+        Some(expiry.max(HOUSEKEEPING_INTERVAL_PRESSED).min(idle.unwrap_or(HOUSEKEEPING_INTERVAL)))
     }
 
     fn is_idle(&self) -> bool {

@@ -3,14 +3,28 @@
 use super::Group;
 use crate::leader::Work;
 use crate::messages::sync::Answer;
+use crate::replica::AppliedState;
 use crate::sync::home::guard::{self, GuardReport};
 use crate::sync::home::notice::NoticeRequest;
 use crate::sync::home::{self, HomeRow};
 use crate::sync::incomplete::{self, Mark};
+use flotilla_engine::tablet::TabletId;
 use flotilla_model::Synced;
 use flotilla_model::view::{Overlay, View};
 use flotilla_topology::api::{GroupHome, Home, NamespaceHome};
+use flotilla_topology::ids::LogId;
+use parking_lot::Mutex;
 use std::io;
+
+/// A report, and the applied position at which it was read.
+type LastReport<T> = Mutex<Option<((TabletId, LogId), T)>>;
+
+/// The reports that a node asks each replica for several times a second.
+#[derive(Default)]
+pub(super) struct Reports {
+    home: LastReport<Option<GroupHome>>,
+    guard: LastReport<Option<GuardReport>>,
+}
 
 impl Group {
     /// Takes the home from a new map. A leader acts on it before any work that is queued later.
@@ -36,8 +50,25 @@ impl Group {
         if !self.synced().is_on() {
             return Ok(None);
         }
-        let (applied, rows, mut overlay) = (self.applied(), self.rows(), Overlay::new());
-        home::report(&View::new(&rows, &mut overlay), &self.context, applied.log_id.index)
+        self.read_once(&self.reports.home, |view, applied| {
+            home::report(view, &self.context, applied.log_id.index)
+        })
+    }
+
+    /// Reads a report, unless nothing was applied since the last time.
+    fn read_once<T: Clone>(
+        &self,
+        last: &LastReport<T>,
+        read: impl FnOnce(&View<'_>, &AppliedState) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let (mut last, applied) = (last.lock(), self.applied());
+        let at = (applied.tablet, applied.log_id);
+        if let Some((_, report)) = last.as_ref().filter(|(read_at, _)| *read_at == at) {
+            return Ok(report.clone());
+        }
+        let report = self.with_view(|view| read(view, &applied))?;
+        *last = Some((at, report.clone()));
+        Ok(report)
     }
 
     /// Whether the group has all that clusters other than the home wrote before this assignment, if
@@ -53,8 +84,9 @@ impl Group {
 
     /// What this replica has applied, as far as the voters need it; `None` if it has no home.
     pub fn guard_report(&self) -> io::Result<Option<GuardReport>> {
-        let clock = self.applied().clock;
-        guard::report(&View::new(&self.rows(), &mut Overlay::new()), &self.context, clock)
+        self.read_once(&self.reports.guard, |view, applied| {
+            guard::report(view, &self.context, applied.clock)
+        })
     }
 
     /// Whether the group is an open home, or was one and no peer has confirmed its last entries.

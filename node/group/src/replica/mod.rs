@@ -141,6 +141,7 @@ pub struct Group {
     snapshot_refused: SnapshotRefused,
     old_values: Arc<Published>,
     scans: ScanCache,
+    reports: home::Reports,
     /// Until this time reads do not wait for this replica to catch up, because one has timed out.
     lags_until: Mutex<Option<Instant>>,
     readers: Mutex<barrier::Readers>,
@@ -223,6 +224,7 @@ impl Group {
             lags_until: Mutex::default(),
             readers: Mutex::default(),
             announced: Mutex::default(),
+            reports: home::Reports::default(),
             namespace,
             messaging,
             served: AtomicU64::new(0),

@@ -29,7 +29,7 @@ use openraft::raft::linearizable_read::LinearizerOption;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -139,12 +139,12 @@ impl RaftGroup {
         tag: u64,
     ) -> Result<(), Stopped> {
         if !self.inner.parking.is_awake() {
-            if self.inner.parking.wake_for_background() {
-                self.send_heartbeat();
-            }
+            // The confirmation and the entry wake the members, so they need no heartbeat.
+            self.inner.parking.wake_leader();
             // After a failure, the proposal itself is refused.
             let _ = self.confirmed_index().await;
         }
+        self.inner.parking.note_background(Instant::now());
         self.append(bytes, term, tag).await
     }
 

@@ -128,7 +128,7 @@ fn a_leader_parks_straight_after_a_background_entry_unless_a_client_follows() {
     let next = Some(ParkPosition { index: 41, ..POSITION });
     let woken = || {
         let leader = Leader::parked();
-        assert!(leader.parking.wake_for_background() && leader.runs());
+        assert!(leader.parking.wake_leader() && leader.runs());
         leader.parking.woken();
         leader
     };
@@ -136,15 +136,30 @@ fn a_leader_parks_straight_after_a_background_entry_unless_a_client_follows() {
     for ms in [3_200, 3_400] {
         assert!(!leader.round(ms, Some(POSITION)), "the entry is not appended yet");
     }
+    leader.parking.note_background(leader.at(3_500));
     assert!(!leader.round(3_600, next), "the members may not know that it is committed");
     assert!(leader.round(3_800, next) && !leader.runs());
     assert!(!leader.round(4_000, None) && !leader.round(4_200, None), "woken for another reason");
     assert!(!leader.round(4_400, next) && !leader.round(7_399, next) && leader.round(7_400, next));
 
     let leader = woken();
+    leader.parking.note_background(leader.at(3_100));
     leader.parking.note_use();
     assert!(!leader.round(3_200, next) && !leader.round(3_400, next));
     assert!(!leader.round(6_399, next) && leader.round(6_400, next));
+}
+
+#[test]
+fn background_entries_every_second_do_not_keep_a_leader_awake() {
+    let leader = Leader::parked();
+    leader.parking.note_use();
+    assert!(!leader.round(3_200, None));
+    let parks = [4, 5, 6, 7].map(|second| {
+        let position = Some(ParkPosition { index: 40 + u64::from(second), ..POSITION });
+        leader.parking.note_background(leader.at(second * 1_000 - 400));
+        leader.round(second * 1_000 - 200, position) || leader.round(second * 1_000, position)
+    });
+    assert_eq!(parks, [false, false, false, true], "3 s after its last use");
 }
 
 #[test]
