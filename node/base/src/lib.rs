@@ -21,6 +21,7 @@ pub mod integer;
 #[cfg(feature = "testing")]
 pub mod manual;
 pub mod memory;
+pub mod node_limit;
 pub mod quota;
 pub mod repeats;
 pub mod text;

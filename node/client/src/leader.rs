@@ -75,6 +75,11 @@ impl NodeClients {
     }
 }
 
+/// The node that the map shows as a group's leader, or else the one that PD prefers.
+pub fn likely_leader(group: &GroupInfo) -> &str {
+    group.leader.as_ref().map_or(&group.preferred_leader, |leader| &leader.node)
+}
+
 /// The nodes that may lead a group: the leader according to the map, then the other replicas.
 pub fn candidates(group: &GroupInfo) -> Vec<String> {
     let leader = group.leader.as_ref().map(|leader| &leader.node);

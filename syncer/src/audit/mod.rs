@@ -67,29 +67,38 @@ pub mod run;
 
 pub mod serve;
 
+use crate::local::leaders::Leaders;
+use flotilla_base::node_limit::NodeLimit;
+use flotilla_client::leader::likely_leader;
+use flotilla_topology::ids::GroupId;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::OwnedSemaphorePermit;
 
-/// The most sample requests that a process has in flight, over all groups and peers.
-const ASKED_MAX: usize = 2;
-/// The most sample requests of peers that a process serves at once.
-const SERVED_MAX: usize = 2;
+/// The samples that a process has in flight at one node: so many of its own, and so many for peers.
+const SAMPLES_PER_NODE: usize = 1;
 
 /// What all audits of a process share.
 #[derive(Clone)]
 pub struct Audits {
     /// The interval between the starts of two passes over a group. Zero disables audits.
     pub every: Duration,
-    asked: Arc<Semaphore>,
-    served: Arc<Semaphore>,
+    asked: Arc<NodeLimit>,
+    served: Arc<NodeLimit>,
 }
 
 impl Audits {
     pub fn new(every: Duration) -> Audits {
-        let permits = |max| Arc::new(Semaphore::new(max));
-        Audits { every, asked: permits(ASKED_MAX), served: permits(SERVED_MAX) }
+        let limit = || Arc::new(NodeLimit::new(SAMPLES_PER_NODE));
+        Audits { every, asked: limit(), served: limit() }
     }
+}
+
+/// Waits until the node that leads a group may be asked for a sample.
+async fn permit(limit: &NodeLimit, leaders: &Leaders, group: GroupId) -> OwnedSemaphorePermit {
+    let map = leaders.map();
+    let node = map.as_ref().and_then(|map| map.group(group)).map_or("", likely_leader);
+    limit.acquire(node, 1).await
 }
 
 #[cfg(test)]

@@ -306,10 +306,8 @@ impl Passes {
 
     /// Samples both sides. The error is a one-line reason.
     async fn ask(&mut self, request: &Request) -> Result<(SamplePair, Duration), String> {
-        let audits = self.audit.audits.clone();
-        let Ok(_permit) = audits.asked.acquire().await else {
-            return Err("the syncer is shutting down".to_owned());
-        };
+        let Audit { audits, leaders, route, .. } = &self.audit;
+        let _permit = super::permit(&audits.asked, leaders, route.group).await;
         let (began, at_ms, cells) = (Instant::now(), clock::wall_ms(), request.cells);
         self.number += 1;
         let number = self.number;

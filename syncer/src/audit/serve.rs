@@ -31,10 +31,8 @@ pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: Map
             let reason = "unexpected request on an audit stream".to_owned();
             return wire.close_with(Message::Refused { reason });
         };
-        // The semaphore stays open as long as the process runs.
-        let Ok(_permit) = audits.served.acquire().await else { return };
         let parts = match owners(&map, &namespace, cells.slots) {
-            Ok(found) => parts(&leaders, found, at_ms, cells).await,
+            Ok(found) => parts((&audits, &leaders), found, at_ms, cells).await,
             Err(reason) => Err(reason),
         };
         wire.send(Message::Audit(match parts {
@@ -46,13 +44,14 @@ pub async fn run(opened: OpenedAudit, audits: Audits, leaders: Leaders, map: Map
 
 /// Samples the groups one at a time, since audits are background work.
 async fn parts(
-    leaders: &Leaders,
+    (audits, leaders): (&Audits, &Leaders),
     groups: Vec<(GroupId, SlotRange)>,
     at_ms: u64,
     cells: Cells,
 ) -> Result<Vec<Part>, String> {
     let mut parts = Vec::with_capacity(groups.len());
     for (group, slots) in groups {
+        let _permit = super::permit(&audits.served, leaders, group).await;
         let sample = sample(leaders, SampleRequest { group, at_ms, cells }).await?;
         parts.push(Part { slots, sample });
     }

@@ -6,6 +6,9 @@
 //! keeps few appends in flight, so it stops sending and the learner lags. That has no other effect,
 //! because commits never wait for a learner. Heartbeats still pass: a leader that gets no reply to
 //! them resends the same entries repeatedly.
+//!
+//! The limits of many links add up to more than the syncer's `memory`. While that is used up, each
+//! link's limit is its equal share of it, so a link that keeps up is never held back by others.
 
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused};
@@ -23,34 +26,115 @@ pub const HELD_MAX: usize = 64;
 /// The most bytes that are held back. The last append may exceed the limit.
 pub const HELD_BYTES_MAX: usize = 32 << 20;
 
+/// How often held appends are tried again, because other groups may have freed memory.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The memory for unacknowledged writes that all links of a process share.
+pub struct SendBudget {
+    limit: usize,
+    used: AtomicUsize,
+    links: AtomicUsize,
+    /// The bytes of the appends that are held back. They have the same limit again.
+    held: AtomicUsize,
+}
+
+impl SendBudget {
+    pub fn new(limit: usize) -> Arc<SendBudget> {
+        let (used, links, held) = Default::default();
+        Arc::new(SendBudget { limit, used, links, held })
+    }
+}
+
+/// One link's part of a [`SendBudget`], which it returns when it is dropped.
+struct Backlog {
+    bytes: AtomicUsize,
+    budget: Arc<SendBudget>,
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        self.budget.used.fetch_sub(*self.bytes.get_mut(), Ordering::Relaxed);
+        self.budget.links.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 /// Counts the unacknowledged bytes of one link of a group.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct BacklogCounter {
-    bytes: Arc<AtomicUsize>,
+    backlog: Arc<Backlog>,
     moved: Arc<Notify>,
 }
 
+impl Default for BacklogCounter {
+    /// A counter that shares no memory with others.
+    fn default() -> BacklogCounter {
+        BacklogCounter::within(&SendBudget::new(usize::MAX))
+    }
+}
+
 impl BacklogCounter {
+    /// The counter of a group's first link.
+    pub fn within(budget: &Arc<SendBudget>) -> BacklogCounter {
+        budget.links.fetch_add(1, Ordering::Relaxed);
+        let backlog = Backlog { bytes: AtomicUsize::new(0), budget: Arc::clone(budget) };
+        BacklogCounter { backlog: Arc::new(backlog), moved: Arc::default() }
+    }
+
     /// A counter for another link, which wakes the same [`AppendThrottle`].
     pub fn sibling(&self) -> BacklogCounter {
-        BacklogCounter { bytes: Arc::default(), moved: Arc::clone(&self.moved) }
+        let moved = Arc::clone(&self.moved);
+        BacklogCounter { moved, ..BacklogCounter::within(&self.backlog.budget) }
     }
 
     /// Counts newly learned bytes.
     pub fn add(&self, bytes: usize) {
-        self.bytes.fetch_add(bytes, Ordering::AcqRel);
+        self.backlog.budget.used.fetch_add(bytes, Ordering::Relaxed);
+        self.backlog.bytes.fetch_add(bytes, Ordering::AcqRel);
     }
 
     /// Releases bytes that were acknowledged or discarded.
     pub fn sub(&self, bytes: usize) {
         if bytes > 0 {
-            self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+            self.backlog.budget.used.fetch_sub(bytes, Ordering::Relaxed);
+            self.backlog.bytes.fetch_sub(bytes, Ordering::AcqRel);
             self.moved.notify_one(); // stores a permit if `tend` is busy
         }
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Acquire)
+        self.backlog.bytes.load(Ordering::Acquire)
+    }
+
+    /// The limit that applies to this link now, given its usual one.
+    pub fn limit(&self, usual: usize) -> usize {
+        let SendBudget { limit, used, links, .. } = &*self.backlog.budget;
+        match used.load(Ordering::Relaxed) < *limit {
+            true => usual,
+            false => usual.min(limit / links.load(Ordering::Relaxed)).max(1),
+        }
+    }
+}
+
+/// An append that is held back, and counts towards a [`SendBudget`] meanwhile.
+struct Held {
+    came: Instant,
+    append: Append,
+    charge: Charge,
+}
+
+struct Charge(usize, Arc<SendBudget>);
+
+impl Charge {
+    /// `None` if the budget for held appends is used up.
+    fn of(bytes: usize, budget: &Arc<SendBudget>) -> Option<Charge> {
+        let before = budget.held.fetch_add(bytes, Ordering::Relaxed);
+        Some(Charge(bytes, Arc::clone(budget))).filter(|_| before < budget.limit)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.1.held.fetch_sub(self.0, Ordering::Relaxed);
     }
 }
 
@@ -61,8 +145,7 @@ pub struct AppendThrottle {
     counters: Vec<BacklogCounter>,
     /// The unacknowledged bytes per link at which appends are held back.
     limit: usize,
-    /// The held appends, with their arrival times.
-    held: Mutex<VecDeque<(Instant, Append)>>,
+    held: Mutex<VecDeque<Held>>,
     /// How long a leader waits for the reply to an append.
     append_timeout: Duration,
     pass: Box<dyn Fn(Append) + Send + Sync>,
@@ -87,7 +170,7 @@ impl AppendThrottle {
     }
 
     fn open(&self) -> bool {
-        self.counters.iter().all(|counter| counter.bytes() < self.limit)
+        self.counters.iter().all(|counter| counter.bytes() < counter.limit(self.limit))
     }
 
     /// Lets an append pass, or holds it, in the order of arrival.
@@ -96,20 +179,24 @@ impl AppendThrottle {
             return (self.pass)((kind, payload, reply));
         }
         let mut held = self.held.lock();
-        while held.pop_front_if(|(came, _)| came.elapsed() >= self.append_timeout).is_some() {}
+        while held.pop_front_if(|it| it.came.elapsed() >= self.append_timeout).is_some() {}
         if held.is_empty() && self.open() {
             return (self.pass)((kind, payload, reply));
         }
-        let bytes: usize = held.iter().map(|(_, (_, payload, _))| payload.len()).sum();
-        if held.len() >= HELD_MAX || bytes >= HELD_BYTES_MAX {
+        let bytes: usize = held.iter().map(|it| it.charge.0).sum();
+        let first =
+            self.counters.first().filter(|_| held.len() < HELD_MAX && bytes < HELD_BYTES_MAX);
+        let Some(charge) = first.and_then(|it| Charge::of(payload.len(), &it.backlog.budget))
+        else {
             drop(held);
             let code = RpcRefused::FIRST_FREE;
             return reply.send(Err(RpcRefused::new(
                 code,
                 "the send buffers of this group's links are full",
             )));
-        }
-        held.push_back((Instant::now(), (kind, payload, reply)));
+        };
+        held.push_back(Held { came: Instant::now(), append: (kind, payload, reply), charge });
+        first.inspect(|counter| counter.moved.notify_one());
     }
 
     /// Passes held appends on as the backlogs shrink. Exactly one task runs this, for the learner's
@@ -117,10 +204,14 @@ impl AppendThrottle {
     pub async fn tend(&self) {
         let Some(counter) = self.counters.first() else { return };
         loop {
-            counter.moved.notified().await;
+            if self.held.lock().is_empty() {
+                counter.moved.notified().await;
+            } else {
+                let _ = tokio::time::timeout(RETRY_INTERVAL, counter.moved.notified()).await;
+            }
             let mut held = self.held.lock();
             while self.open()
-                && let Some((_, append)) = held.pop_front()
+                && let Some(Held { append, .. }) = held.pop_front()
             {
                 (self.pass)(append);
             }
@@ -166,6 +257,40 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(5), last).await.unwrap().unwrap().unwrap();
         assert_eq!(*passed.lock(), (0..=HELD_MAX as u8).collect::<Vec<_>>());
         releaser.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn links_share_one_budget_and_one_that_keeps_up_is_never_held_back() {
+        const BUDGET: usize = 10_000;
+        for groups in [10, 100] {
+            let budget = SendBudget::new(BUDGET);
+            let group = || {
+                let counter = BacklogCounter::within(&budget);
+                let learner = counter.clone();
+                let learn = move |(_, payload, _): Append| learner.add(payload.len());
+                (AppendThrottle::new(vec![counter.clone()], BUDGET / 2, learn), counter)
+            };
+            let send = |to: &AppendThrottle| to.append(1, vec![0; 50].into(), ReplyTo::local().0);
+            let (stuck, (healthy, acked)) = (Vec::from_iter((1..groups).map(|_| group())), group());
+            stuck.iter().for_each(|(throttle, _)| (0..200).for_each(|_| send(throttle)));
+            assert_eq!(stuck[0].1.bytes(), BUDGET / 2, "a link may borrow what others leave");
+            let (used, held) = (&budget.used, &budget.held);
+            assert!(used.load(Ordering::Relaxed) <= 2 * BUDGET, "{used:?}");
+            assert!(held.load(Ordering::Relaxed) <= BUDGET + 50, "{held:?}");
+            for _ in 0..1000 {
+                send(&healthy);
+                assert_eq!(acked.bytes(), 50);
+                acked.sub(50);
+            }
+            // Memory that another group frees wakes nobody, but is found.
+            let mut stuck = stuck;
+            let (throttle, counter) = stuck.swap_remove(2);
+            let (before, mut tending) = (counter.bytes(), Box::pin(throttle.tend()));
+            let _ = tokio::time::timeout(RETRY_INTERVAL * 2, &mut tending).await;
+            drop(stuck);
+            let _ = tokio::time::timeout(RETRY_INTERVAL * 2, &mut tending).await;
+            assert!(counter.bytes() > before && used.load(Ordering::Relaxed) == counter.bytes());
+        }
     }
 
     /// An append in the nodes' wire format, with `entries` blank entries. Stream 0 means a

@@ -101,15 +101,20 @@ impl SlowPeerDetector {
 }
 
 impl Outbound {
+    /// Half of the link's present limit, if it shares the learner with others.
+    fn half_limit(&self) -> Option<usize> {
+        self.route.detach_bytes.map(|half| self.counter.limit(2 * half) / 2)
+    }
+
     /// Lets the group's other links know whether this one is connected and keeps up with the
     /// learner.
     pub(super) fn update_served(&mut self) {
-        let has_space = self.route.detach_bytes.is_none_or(|half| self.counter.bytes() <= half);
+        let has_space = self.half_limit().is_none_or(|half| self.counter.bytes() <= half);
         self.full_sync.serve(self.shipper.is_up() && has_space);
     }
 
     pub(super) fn detach_if_due(&mut self) {
-        let Some(half) = self.route.detach_bytes else { return };
+        let Some(half) = self.half_limit() else { return };
         let (now, others) = (Instant::now(), self.full_sync.others_served());
         let late_ms = clock::wall_ms().saturating_sub(self.shipper.newest_ms());
         let late = u128::from(late_ms) > DETACH_AFTER.as_millis();

@@ -9,7 +9,7 @@ use crate::audit::Audits;
 use crate::audit::run::{Audit, run as run_audit};
 use crate::full_sync::scope::KnownRequests;
 use crate::full_sync::{FullSyncError, pin, send};
-use crate::learner::backpressure::{AppendThrottle, BacklogCounter};
+use crate::learner::backpressure::{AppendThrottle, BacklogCounter, SendBudget};
 use crate::learner::following::Following;
 use crate::learner::learned::Position;
 use crate::learner::{ChangeCapture, PeerQueues, seed_position};
@@ -24,7 +24,7 @@ use crate::process::poll;
 use crate::process::ports::AppendThrottles;
 use crate::route::{FullSyncPermits, Peer, Route};
 use crate::wire::Shape;
-use flotilla_base::ticks::next_tick;
+use flotilla_base::ticks::{next_tick, until_full_second};
 use flotilla_group::messages::sync::{AckedPosition, Seed, SeedRequest};
 use flotilla_group::sync::succession::Succession;
 use flotilla_net::pd_client::PdClient;
@@ -42,10 +42,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-/// How often new acknowledged positions are recorded in the group.
-const RECORD_ACKS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the size of the learner's log is checked.
 const PURGE_INTERVAL: Duration = Duration::from_millis(250);
 /// Applied entries are purged from the learner's log when it reaches this size.
@@ -76,6 +74,8 @@ pub struct Context {
     pub groups: RaftGroups,
     /// The learners' backpressure handles.
     pub throttles: AppendThrottles,
+    /// The memory for writes that peers have not acknowledged.
+    pub send_budget: Arc<SendBudget>,
     /// Where Raft runs.
     pub runtime: Handle,
     /// The settings and limits of audits.
@@ -274,7 +274,8 @@ fn start_link(
     let detach_bytes = (task.peers.len() > 1).then_some(task.memory / 2);
     let route =
         Route { peer_name: peer.name.clone(), detach_bytes, ..route_to(context, task, peer.id) };
-    let counter = counters.first().map_or_else(BacklogCounter::default, BacklogCounter::sibling);
+    let first = || BacklogCounter::within(&context.send_budget);
+    let counter = counters.first().map_or_else(first, BacklogCounter::sibling);
     let events = queues.add(counter.clone());
     counters.push(counter.clone());
     let (link, record) = (peer.link.clone(), peer.record.clone());
@@ -418,7 +419,8 @@ async fn purge_log(raft: &RaftGroup, log: &MemoryLog, following: &Following) -> 
 async fn record_acks(context: &Context, group: GroupId, link_views: &LinkViews) {
     let mut recorded: BTreeMap<ClusterId, u64> = BTreeMap::new();
     loop {
-        next_tick(RECORD_ACKS_INTERVAL).await;
+        // A home ticks at the same moment, so an idle group wakes only once.
+        sleep(until_full_second()).await;
         let floors: Vec<(ClusterId, Option<Position>)> = link_views
             .lock()
             .iter()

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub const MEMORY_DEFAULT: u64 = 512 << 20;
 /// The largest share of [`Config::memory`] for one group and peer.
 pub const GROUP_MEMORY_MAX: usize = 32 << 20;
-/// The smallest share for one group and peer, however many there are: a few batches.
+/// What one group and peer may use while memory is free, however many there are: a few batches.
 pub const GROUP_MEMORY_MIN: usize = 4 * BATCH_BYTES_MAX;
 /// The default of [`Config::audit_every`].
 pub const AUDIT_EVERY_DEFAULT: Duration = Duration::from_secs(3600);
@@ -60,10 +60,10 @@ pub struct Config {
     #[serde(default, deserialize_with = "path")]
     pub dir: Option<PathBuf>,
     /// Buffer for writes that peers have not acknowledged; at least 4 MiB. Each pair of group and
-    /// peer gets an equal share, within 4 to 32 MiB. The syncer may use as much again for incoming
-    /// writes, and 1/32 of it, within 2 to 16 MiB, is the [window](../operate/links.md#the-backlog)
-    /// of each incoming stream. A full buffer applies backpressure to replication, never to
-    /// clients. Default: 512 MiB.
+    /// peer gets an equal share of at most 32 MiB, and may borrow unused memory up to 4 MiB. The
+    /// syncer may use as much again for incoming writes, and 1/32 of it, within 2 to 16 MiB, is the
+    /// [window](../operate/links.md#the-backlog) of each incoming stream. A full buffer applies
+    /// backpressure to replication, never to clients. Default: 512 MiB.
     ///
     /// At the outgoing limit learners lag; at the incoming limit peers are throttled.
     #[serde(default = "default_memory", deserialize_with = "lenient::size")]

@@ -22,6 +22,7 @@ pub mod settings;
 use crate::audit::Audits;
 use crate::full_sync::scope::KnownRequests;
 use crate::inbound::Budget;
+use crate::learner::backpressure::SendBudget;
 use crate::link::accept::{self, Host};
 use crate::link::bandwidth::Limiter;
 use crate::link::dial::Dialer;
@@ -95,6 +96,7 @@ struct Shared {
     /// Memory of the receiving side.
     budget: Budget,
     audits: Audits,
+    send_budget: Arc<SendBudget>,
     full_sync_requests: KnownRequests,
     small_syncs: FullSyncPermits,
     endpoint: Endpoint,
@@ -180,6 +182,7 @@ impl Syncer {
             throttles,
             budget: Budget::new(usize::try_from(config.memory).unwrap_or(usize::MAX)),
             audits: Audits::new(config.audit_every),
+            send_budget: SendBudget::new(usize::try_from(config.memory).unwrap_or(usize::MAX)),
             full_sync_requests: KnownRequests::default(),
             small_syncs: Arc::new(Semaphore::new(SMALL_SYNCS_MAX)),
             endpoint,
@@ -525,6 +528,7 @@ impl Shared {
             throttles: Arc::clone(&self.throttles),
             runtime: self.raft.clone(),
             audits: self.audits.clone(),
+            send_budget: Arc::clone(&self.send_budget),
             pd: self.pd.clone(),
             full_sync_requests: self.full_sync_requests.clone(),
             small_syncs: Arc::clone(&self.small_syncs),

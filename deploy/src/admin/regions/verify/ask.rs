@@ -4,6 +4,8 @@ use super::scope::Scope;
 use anyhow::Context;
 use bytes::Bytes;
 use flotilla_base::codec::WireValue;
+use flotilla_base::node_limit::NodeLimit;
+use flotilla_client::leader::likely_leader;
 use flotilla_client::leader::{NodeClients, ask_leader, candidates, read_answer};
 use flotilla_group::inspect::digest::{
     DigestAnswer, DigestCall, DigestRequest, KeyPage, KeysRequest, ReplicaState,
@@ -17,7 +19,6 @@ use futures::future::try_join_all;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 /// How long one request may read.
@@ -87,19 +88,13 @@ impl DigestClient {
         at_ms: u64,
     ) -> anyhow::Result<Content> {
         let mut content = Content::empty(map);
-        let turns = BTreeMap::from_iter(
-            map.nodes.iter().map(|it| (&it.name, Semaphore::new(GROUPS_PER_NODE))),
-        );
+        let limit = NodeLimit::new(GROUPS_PER_NODE);
         for namespace in map.namespaces.iter().filter(|namespace| scope.has(&namespace.spec)) {
             let (name, done) = (&namespace.spec.name, AtomicU32::new(0));
             let groups = map.groups_of(namespace.id).filter(|it| it.slots.intersects(&scope.slots));
-            let (turns, done) = (&turns, &done);
+            let (limit, done) = (&limit, &done);
             let parts = groups.map(|group| async move {
-                let leader = group.leader.as_ref().map_or(&group.preferred_leader, |it| &it.node);
-                let _turn = match turns.get(leader) {
-                    Some(turns) => turns.acquire().await.ok(),
-                    None => None,
-                };
+                let _permit = limit.acquire(likely_leader(group), 1).await;
                 let ask = |slots| async move {
                     let digest = self
                         .leader(
