@@ -23,7 +23,8 @@ pub struct ScheduleConfig {
     /// The time restarts when PD restarts or another PD takes over. Default: `"10m"`.
     pub replace_after: Option<String>,
     /// Replica moves in flight in the cluster, 1 to 16. Replacements of dead nodes have as many
-    /// again. Default: 4.
+    /// again. If it is not set, a cluster of ten nodes or more [makes
+    /// more](../operate/scaling.md#how-a-replica-moves). Default: 4.
     #[serde(deserialize_with = "lenient::number")]
     pub moves_max: Option<usize>,
 }
@@ -31,7 +32,8 @@ pub struct ScheduleConfig {
 /// Reads the table. An empty one spells out the defaults, so that it differs from a missing one.
 pub(super) fn table<'de, D: serde::Deserializer<'de>>(from: D) -> Result<ScheduleConfig, D::Error> {
     let table = ScheduleConfig::deserialize(from)?;
-    Ok(if table == ScheduleConfig::default() { table.effective() } else { table })
+    let defaults = ScheduleConfig { moves_max: None, ..table.effective() };
+    Ok(if table == ScheduleConfig::default() { defaults } else { table })
 }
 
 impl ScheduleConfig {
@@ -49,6 +51,7 @@ impl ScheduleConfig {
         settings.configured = *self != ScheduleConfig::default();
         settings.rebalance = self.rebalance.unwrap_or(settings.rebalance);
         settings.moves_max = self.moves_max.unwrap_or(settings.moves_max);
+        settings.scales_moves = self.moves_max.is_none();
         if !(1..=MOVES_MAX).contains(&settings.moves_max) {
             let found = settings.moves_max;
             problems.push(format!("schedule.moves_max ({found}) must be 1 to {MOVES_MAX}"));

@@ -87,6 +87,7 @@ fn settings(nodes: usize, replicas: u8) -> Settings {
             rebalance: false,
             replace_after_ms: None,
             moves_max: 4,
+            scales_moves: false,
             configured: true,
         },
         backlog_budget_bytes: 1 << 30,

@@ -40,6 +40,8 @@ pub struct ScheduleSettings {
     pub replace_after_ms: Option<u64>,
     /// Replica moves in flight. Replacements of dead nodes have as many again.
     pub moves_max: usize,
+    /// The operator has not set that limit, so a large cluster may make more moves.
+    pub scales_moves: bool,
     /// The configuration has the table `schedule`, so its operator expects automatic moves.
     pub configured: bool,
 }
@@ -50,6 +52,7 @@ impl Default for ScheduleSettings {
             rebalance: true,
             replace_after_ms: Some(600_000),
             moves_max: 4,
+            scales_moves: true,
             configured: false,
         }
     }

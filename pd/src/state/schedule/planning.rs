@@ -7,26 +7,35 @@
 //!   the voters after it will be on live nodes.
 //! * No move starts towards a disk that it would fill, together with the moves in flight.
 //! * Replacements have their own share of the limit on moves, so a long drain cannot delay them.
+//! * Unless the operator has set that limit, further moves start between nodes that have few.
 //!
 //! The time for which a node has been down restarts when PD restarts or another PD takes over.
 
 mod free_space;
 
+use super::leaders::TRANSFERS_MAX;
 use super::operations::Backlog;
 use super::replace::Voters;
 use crate::state::State;
-use crate::state::durable::{Durable, GroupRecord};
+use crate::state::durable::{CHANGES_MAX, Durable, GroupRecord};
 use crate::state::live::STEADY_MS;
 use flotilla_topology::api::{OperationKind, Placement};
 use flotilla_topology::ids::{GroupId, NamespaceId};
 use flotilla_topology::placement::{CannotMove, Change, Host, Measure, Members, NoRoom, Planner};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(in crate::state) use free_space::Shortage;
 
 /// A group whose peer lags by more is not rebalanced. A new replica starts from a snapshot and
 /// lacks the log that the peer needs, so it would cost the peer a full sync if it became the leader.
 const LINK_LAG_MAX_SECONDS: f64 = 30.0;
+
+/// Beyond `moves_max`, a move starts only if its sender and its targets have fewer than this.
+const MOVES_PER_NODE: usize = 2;
+/// The limit then is one move for every two live nodes, up to this many.
+const SCALED_MOVES_MAX: usize = 32;
+// A round may change the chunk of each group that is moved or transferred.
+const _: () = assert!(2 * SCALED_MOVES_MAX + 2 * TRANSFERS_MAX + 8 <= CHANGES_MAX);
 
 static ANYWHERE: Placement = Placement { datacenters: BTreeSet::new(), leader_datacenter: None };
 
@@ -63,6 +72,8 @@ struct Round<'a> {
     /// Moves in flight or decided: replacements, and others.
     replacements: usize,
     others: usize,
+    /// How many of them each node sends or receives.
+    transfers: BTreeMap<&'a str, usize>,
     decided: Vec<(OperationKind, GroupId, Change<'a>)>,
 }
 
@@ -125,8 +136,16 @@ impl<'a> Round<'a> {
         let (schedule, members) = (state.schedule(), state.durable.members());
         let kinds = schedule.moves.iter().filter_map(|step| schedule.operation(step.operation));
         let replacements = kinds.filter(|it| is_replacement(&it.kind)).count();
+        let mut transfers = BTreeMap::new();
+        for step in &schedule.moves {
+            let sender = state.durable.groups.get(&step.group).map(|it| &it.preferred_leader);
+            for node in step.add.iter().map(|it| &it.node).chain(sender) {
+                *transfers.entry(node.as_str()).or_default() += 1;
+            }
+        }
         Round {
             state,
+            transfers,
             voters: state.confirmed_voters(),
             planner: state.planner(hosts, &members),
             groups: state.durable.groups.values().collect(),
@@ -174,7 +193,7 @@ impl<'a> Round<'a> {
         for (kind, change) in needs {
             let change = change.map_err(|why| why.to_string());
             match change.and_then(|change| self.check(index, &change).map(|()| change)) {
-                Ok(change) if !is_moving && self.has_room(&kind) => {
+                Ok(change) if !is_moving && self.has_room(&kind, index, &change) => {
                     self.decide(kind, index, change);
                     is_moving = true;
                 }
@@ -216,13 +235,26 @@ impl<'a> Round<'a> {
         state.check_disks(&self.planner, group, change)
     }
 
-    fn has_room(&self, kind: &OperationKind) -> bool {
+    /// The nodes that send or receive a group's snapshot in a change.
+    fn ends(&self, index: usize, change: &Change<'a>) -> Vec<&'a str> {
+        change.add.iter().copied().chain([self.groups[index].preferred_leader.as_str()]).collect()
+    }
+
+    fn has_room(&self, kind: &OperationKind, index: usize, change: &Change<'a>) -> bool {
         let in_flight = if is_replacement(kind) { self.replacements } else { self.others };
-        in_flight < self.state.settings.schedule.moves_max
+        let (settings, nodes) = (self.state.settings.schedule, self.state.live.shown.nodes.len());
+        let is_free = |node| self.transfers.get(node).is_none_or(|count| *count < MOVES_PER_NODE);
+        in_flight < settings.moves_max
+            || (settings.scales_moves
+                && in_flight < (nodes / 2).min(SCALED_MOVES_MAX)
+                && self.ends(index, change).into_iter().all(is_free))
     }
 
     fn decide(&mut self, kind: OperationKind, index: usize, change: Change<'a>) {
         *(if is_replacement(&kind) { &mut self.replacements } else { &mut self.others }) += 1;
+        for node in self.ends(index, &change) {
+            *self.transfers.entry(node).or_default() += 1;
+        }
         self.planner.apply_sized(&mut self.members[index], self.sizes[index], &change);
         self.decided.push((kind, self.groups[index].id, change));
     }
@@ -243,11 +275,12 @@ impl<'a> Round<'a> {
             Some(format!("group {id}: {why}"))
         };
         while let Some(best) = self.best_among(&candidates) {
-            let may_start = delay.is_none() && self.has_room(&kind);
-            let ready = candidates.iter().copied();
-            let ready: Vec<usize> =
-                ready.filter(|index| may_start && obstacle(self, *index).is_none()).collect();
-            let Some(steps) = self.best_among(&ready) else {
+            let mut ready = candidates.clone();
+            ready.retain(|it| delay.is_none() && self.has_room(&kind, *it, &Change::default()));
+            let may_start = !ready.is_empty();
+            ready.retain(|index| obstacle(self, *index).is_none());
+            let fits = |(index, change): &(usize, Change<'a>)| self.has_room(&kind, *index, change);
+            let Some(steps) = self.best_among(&ready).filter(|all| all.iter().all(fits)) else {
                 let blocked = best.iter().find_map(|(index, _)| obstacle(self, *index));
                 let why = delay.or(blocked.filter(|_| may_start));
                 backlog.add(&kind, self.planner.imbalance().max(1) as u64, why);

@@ -80,6 +80,28 @@ fn new_nodes_get_replicas_and_leaders_across_a_restart_of_pd() {
 }
 
 #[test]
+fn a_larger_cluster_makes_more_moves_at_once_unless_the_limit_is_set() {
+    for (nodes, scales_moves, expected) in [(6, true, 6), (12, true, 12), (12, false, 4)] {
+        let names = Vec::from_iter((0..2 * nodes).map(|it| format!("a{it}")));
+        let mut cluster = Cluster::new(&names[..nodes].join(" "), 1);
+        cluster.world.settings.schedule.scales_moves = scales_moves;
+        cluster.world.ask(PdRequest::CreateNamespace { spec: spec("more", 40, 3) });
+        cluster.world.restart();
+        cluster.run(STEADY_MS);
+        cluster.settle();
+        names[nodes..].iter().for_each(|name| cluster.start(name));
+        cluster.stalled = true;
+        cluster.run(STEADY_MS + 2_000);
+        let moves = cluster.schedule().moves;
+        let targets = BTreeSet::from_iter(moves.iter().map(|step| &step.add[0].node));
+        assert_eq!((moves.len(), targets.len()), (expected, expected), "{moves:?}");
+        cluster.stalled = false;
+        cluster.settle();
+        assert!(gap(cluster.loads().into_values()) <= 1, "{:?}", cluster.loads());
+    }
+}
+
+#[test]
 fn a_drained_node_is_emptied_gets_nothing_new_and_can_be_removed() {
     let mut cluster = Cluster::new("a1 a2 a3 a4", 2);
     let records = cluster.world.records.clone();

@@ -127,7 +127,7 @@ impl<'a> Round<'a> {
             }
             candidates.remove(&index);
             space.remove(id, bytes, size.value());
-            if !is_moving && self.has_room(&kind) {
+            if !is_moving && self.has_room(&kind, index, &change) {
                 self.decide(kind.clone(), index, change);
             } else {
                 self.planner.apply_sized(&mut self.members[index], size, &change);

@@ -325,7 +325,8 @@ impl Cluster {
 
     fn check(&self) {
         let (map, moves) = (self.map(), self.schedule().moves);
-        assert!(moves.len() <= 2 * self.world.settings.schedule.moves_max, "{moves:?}");
+        let limit = self.world.settings.schedule.moves_max.max(map.nodes.len() / 2);
+        assert!(moves.len() <= 2 * limit, "{moves:?}");
         for (id, Raft { voters, .. }) in &self.groups {
             let info = map.group(*id).unwrap();
             let listed = |it: &ReplicaInfo| info.replicas.contains(it) || info.former.contains(it);
