@@ -35,4 +35,4 @@ mod store;
 pub use config::{Config, Settings};
 pub use pd::{Pd, StartError, recover};
 #[doc(hidden)]
-pub use state::GROUPS_MAX;
+pub use state::{GROUPS_MAX, NODES_MAX, SYNCERS_MAX};

@@ -11,10 +11,12 @@ mod witnesses;
 
 use crate::exit::{self, Exit};
 use clap::{Args, Subcommand};
-use flotilla_pd::GROUPS_MAX;
+use flotilla_pd::{GROUPS_MAX, NODES_MAX, SYNCERS_MAX};
 use flotilla_topology::check::{Check, Comparison};
+use flotilla_topology::ids::Role;
 use flotilla_topology::plan::Deployment;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -55,12 +57,15 @@ pub fn run(args: TopologyArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Reads a topology file, and warns of its ambiguous units and of partitions that it will not get.
+/// Reads a topology file, and warns of its ambiguous units and of what its clusters cannot have.
 fn read(file: &Path) -> anyhow::Result<String> {
     let text = flotilla_base::config::read_text(file).map_err(Exit::usage)?;
     let mut warnings = crate::ambiguous::in_file(&text);
-    warnings.extend(Deployment::parse(&text).iter().flat_map(configs::unmet_partitions));
-    warnings.extend(Deployment::parse(&text).ok().and_then(|it| excess_groups(&it)));
+    if let Ok(deployment) = Deployment::parse(&text) {
+        warnings.extend(configs::unmet_partitions(&deployment));
+        warnings.extend(excess_groups(&deployment));
+        warnings.extend(excess_members(&deployment));
+    }
     warnings.iter().for_each(|line| eprintln!("warning: {line}"));
     Ok(text)
 }
@@ -70,8 +75,30 @@ fn excess_groups(deployment: &Deployment) -> Option<String> {
     let groups: usize =
         deployment.namespaces.iter().map(|it| it.partitions.unwrap_or(1) as usize).sum();
     (groups > GROUPS_MAX).then(|| {
-        format!("the namespaces have at least {groups} partitions, but a cluster holds {GROUPS_MAX} groups: use fewer")
+        format!(
+            "the namespaces have at least {groups} partitions, but a cluster holds {GROUPS_MAX} \
+             groups: use fewer"
+        )
     })
+}
+
+/// A warning for each cluster with more nodes or syncers than PD registers.
+fn excess_members(deployment: &Deployment) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (role, word, most) in
+        [(Role::Node, "nodes", NODES_MAX), (Role::Syncer, "syncers", SYNCERS_MAX)]
+    {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for host in &deployment.hosts.all {
+            *counts.entry(host.cluster).or_default() +=
+                host.processes.iter().filter(|it| it.role == role).count();
+        }
+        let excess = counts.into_iter().filter(|(_, count)| *count > most);
+        warnings.extend(excess.map(|(cluster, count)| {
+            format!("cluster {cluster} has {count} {word}, but can have at most {most}: use fewer")
+        }));
+    }
+    warnings
 }
 
 /// Checks the text of a topology file, including the settings of its hosts.

@@ -8,4 +8,5 @@ mod embedded;
 mod etcd;
 mod etcd_access;
 
+mod many_groups;
 mod page;

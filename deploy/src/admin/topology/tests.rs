@@ -379,3 +379,19 @@ fn more_partitions_than_a_cluster_holds_get_a_warning_with_their_sum() {
     assert_eq!(warning(1), None);
     assert!(warning(5).unwrap().contains("5120 partitions"));
 }
+
+#[test]
+fn more_members_than_a_cluster_can_have_get_a_warning() {
+    let warnings = |count: usize| {
+        let host = |it| {
+            format!(
+                "[[host]]\nname = 'h{it}'\naddress = 'h{it}.example'\ndatacenter = 'paris'\n\
+                 roles = ['node', 'syncer']\n"
+            )
+        };
+        let text = TWO_REGIONS.to_owned() + &String::from_iter((0..count).map(host));
+        super::excess_members(&flotilla_topology::plan::Deployment::parse(&text).unwrap())
+    };
+    assert_eq!([50, 100, 300].map(|count| warnings(count).len()), [0, 1, 2]);
+    assert!(warnings(300)[0].starts_with("cluster 1 has 303 nodes, but can have at most 256"));
+}
