@@ -10,6 +10,7 @@ use flotilla_group::messages::backup::{DEFINITIONS, Definitions};
 use flotilla_model::decode_head_since;
 use flotilla_model::keys::{self, RowKey};
 use flotilla_model::view::{Overlay, Row, Rows, View};
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 use std::io;
 
@@ -51,18 +52,18 @@ pub fn keys(
     at_ms: u64,
     emit: &mut dyn FnMut(Piece) -> io::Result<()>,
 ) -> io::Result<()> {
-    keys_where(rows, at_ms, &|_| true, emit)
+    keys_where(rows, at_ms, (SlotRange::ALL, &|_| true), emit)
 }
 
-/// As [`keys()`], for the keys that are selected.
+/// As [`keys()`], for the selected keys of some slots.
 pub fn keys_where(
     rows: &dyn Rows,
     at_ms: u64,
-    selects: &dyn Fn(&Key) -> bool,
+    (slots, selects): (SlotRange, &dyn Fn(&Key) -> bool),
     emit: &mut dyn FnMut(Piece) -> io::Result<()>,
 ) -> io::Result<()> {
     let visible = Visible::at(rows, at_ms)?;
-    for key in visible.keys().filter(|key| key.as_ref().map_or(true, selects)) {
+    for key in visible.keys_in(slots).filter(|key| key.as_ref().map_or(true, selects)) {
         let key = key?;
         let Key { name, ty, head, .. } = &key;
         let piece = |offset, items, end| Piece { key: name.clone(), ty: *ty, offset, items, end };

@@ -11,8 +11,14 @@ use futures::{StreamExt, stream};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Files that are read at the same time.
-pub(crate) const READS_AT_ONCE: usize = 4;
+/// The least and the most files that are read at the same time.
+const FILES_AT_ONCE: (usize, usize) = (4, 32);
+
+/// One file for each processor, within those limits.
+pub(crate) fn files_at_once() -> usize {
+    let processors = std::thread::available_parallelism().map_or(0, usize::from);
+    processors.clamp(FILES_AT_ONCE.0, FILES_AT_ONCE.1)
+}
 
 /// What a location holds. Times are in RFC 3339.
 #[derive(Debug, Clone, Serialize)]
@@ -186,9 +192,9 @@ pub async fn verify(store: &Store, source: &Source, report: Report<'_>) -> Resul
     let (mut done, total) = (0, files().count() as u64 + (numbers.end - numbers.start));
     let rows = stream::iter(files()).map(|(folder, file)| file.read(folder));
     let log = stream::iter(numbers).map(|number| Segment::read(store, archive, number));
-    let rows = rows.buffered(READS_AT_ONCE).map(|read| read.map(drop));
+    let rows = rows.buffered(files_at_once()).map(|read| read.map(drop));
     let mut all =
-        std::pin::pin!(rows.chain(log.buffered(READS_AT_ONCE).map(|read| read.map(drop))));
+        std::pin::pin!(rows.chain(log.buffered(files_at_once()).map(|read| read.map(drop))));
     while let Some(read) = all.next().await {
         read?;
         done += 1;

@@ -137,6 +137,13 @@ pub struct RowFile {
     pub sha256: String,
 }
 
+impl Snapshot {
+    /// The size of its files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).fold(0, u64::saturating_add)
+    }
+}
+
 impl Namespace {
     /// The groups that have its rows in a replay, in the order of their slots.
     pub fn partitions(&self) -> Vec<(GroupId, SlotRange)> {
@@ -148,8 +155,7 @@ impl Namespace {
 
     /// The size of its files. A node compresses differently, so that only estimates its data.
     pub fn estimated_bytes(&self) -> u64 {
-        let files = self.groups.iter().flat_map(|group| &group.files);
-        files.fold(0, |sum, file| sum.saturating_add(file.bytes))
+        self.groups.iter().map(Snapshot::bytes).fold(0, u64::saturating_add)
     }
 
     /// Those of its partitions that lie within the slots of a present or former group.

@@ -1,13 +1,15 @@
 //! Chooses what a restore reads: a base, its namespaces, and the log up to a time.
 
-use crate::archive::{Base, CATALOG, Catalog, Chain, ChainState, StaleCause, StalePeriod};
+use crate::archive::{Base, CATALOG, Catalog, Chain, ChainState, Segment, StaleCause, StalePeriod};
 use crate::error::{Error, Result};
+use crate::inspect::files_at_once;
 use crate::manifest::{Manifest, Namespace};
 use crate::store::Store;
 use flotilla_base::time::format_time;
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::NamespaceId;
 use flotilla_topology::slot::SlotRange;
+use futures::{Stream, StreamExt, stream};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
@@ -55,6 +57,20 @@ pub struct Log {
     pub segments: RangeInclusive<u64>,
     /// The chains to replay, by id.
     pub chains: BTreeMap<u64, ReplayedChain>,
+}
+
+impl Log {
+    /// The segments that a point needs, in order.
+    pub(crate) fn read(&self, point: &Point) -> impl Stream<Item = Result<Segment>> {
+        let reads = self.segments.clone().map(|it| Segment::read(&self.store, point.id, it));
+        let reads = stream::iter(reads).buffered(files_at_once());
+        stream::unfold(Some(reads), async |reads| {
+            let mut reads = reads?;
+            let segment = reads.next().await?;
+            let goes_on = segment.as_ref().is_ok_and(|it| it.complete_ms <= point.at_ms);
+            Some((segment, goes_on.then_some(reads)))
+        })
+    }
 }
 
 /// Where the entries of a chain belong.

@@ -1,13 +1,15 @@
 //! Rebuilds the rows of groups from a base and log segments, in a scratch RocksDB.
 //!
-//! [`Replay::to`] does all of it, in a temporary directory. An export instead keeps a store with
+//! [`Replay::to`] does that in a temporary directory, for each of the [`Waves`] of a restore. An export instead keeps a store with
 //! [`Replay::open`], and adds to it with [`Replay::commit`].
 
 mod splits;
+mod waves;
 
-use crate::archive::Segment;
+pub use waves::Waves;
+
 use crate::error::{Error, Result, blocking};
-use crate::inspect::READS_AT_ONCE;
+use crate::inspect::files_at_once;
 use crate::point::{Log, Point};
 use crate::progress::{Phase, Report};
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use flotilla_group::messages::backup::SAVED_KINDS;
 use flotilla_model::entry::RowOp;
 use flotilla_model::view::{RowIter, Rows};
 use flotilla_topology::ids::GroupId;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use rocksdb::{
     DB, DBCompressionType, DBRecoveryMode, IteratorMode, Options, ReadOptions, WriteBatch,
     WriteOptions,
@@ -95,6 +97,7 @@ impl Replay {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_compression_type(DBCompressionType::Lz4);
+        options.increase_parallelism(files_at_once() as i32);
         options.set_keep_log_file_num(INFO_LOGS_MAX);
         options.set_max_open_files(OPEN_FILES_MAX);
         // A damaged WAL must not pass for a shorter one: files may depend on its last commits.
@@ -129,14 +132,15 @@ impl Replay {
             }
         }
         let (mut done, total) = (0, files.len() as u64);
-        let reads = files.into_iter().map(|(namespace, slots, file)| async move {
-            (namespace.partitions_in(slots), file.read(&point.base).await)
-        });
-        let mut reads = stream::iter(reads).buffered(READS_AT_ONCE);
-        while let Some((groups, rows)) = reads.next().await {
-            let ops = rows?.into_iter().map(|(key, value)| RowOp::Put { key, value, parts: 0 });
+        // No two files have the same row, so their order does not matter.
+        let loads = files.into_iter().map(|(namespace, slots, file)| async move {
+            let (groups, rows) = (namespace.partitions_in(slots), file.read(&point.base).await?);
+            let ops = rows.into_iter().map(|(key, value)| RowOp::Put { key, value, parts: 0 });
             let replay = self.clone();
-            blocking(move || replay.distribute(&groups, ops)).await?;
+            blocking(move || replay.distribute(&groups, ops)).await
+        });
+        let mut loads = stream::iter(loads).buffered(files_at_once());
+        while loads.try_next().await?.is_some() {
             done += 1;
             report(Phase::Reading, done, Some(total));
         }
@@ -145,15 +149,16 @@ impl Replay {
 
     async fn apply_log(&self, point: &Point, log: &Log, report: Report<'_>) -> Result<()> {
         let mut chains = log.chains.clone();
-        let reads = log.segments.clone().map(|number| Segment::read(&log.store, point.id, number));
-        let mut reads = stream::iter(reads).buffered(READS_AT_ONCE).enumerate();
+        let mut reads = std::pin::pin!(log.read(point).enumerate());
         while let Some((count, segment)) = reads.next().await {
-            let Segment { complete_ms, parts, .. } = segment?;
-            for part in parts {
+            for part in segment?.parts {
                 let Some(chain) = chains.get_mut(&part.chain) else { continue };
                 let namespace = point.namespaces.iter().find(|it| it.id == chain.namespace);
                 let Some(namespace) = namespace else { continue };
                 let (groups, applied) = (namespace.partitions_in(chain.slots), &mut chain.after);
+                if groups.is_empty() {
+                    continue; // it belongs to another wave
+                }
                 let mut ops = Vec::new();
                 for (index, entry) in part.entries {
                     if entry.header.clock.ms() > point.at_ms {
@@ -168,9 +173,6 @@ impl Replay {
                 blocking(move || replay.distribute(&groups, ops)).await?;
             }
             report(Phase::Reading, count as u64 + 1, None);
-            if complete_ms > point.at_ms {
-                break;
-            }
         }
         Ok(())
     }

@@ -20,13 +20,12 @@ use flotilla_topology::ids::GroupId;
 use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Answer::{No, Warn};
 use flotilla_topology::regions::{Defect, Question, Reason};
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Groups that are copied at the same time.
-const COPIES_AT_ONCE: usize = 4;
 /// Snapshots that are taken of one group, if its nodes keep failing.
 const SNAPSHOTS_MAX: usize = 4;
 /// A node releases a snapshot that is not renewed for a minute.
@@ -265,11 +264,12 @@ impl Session<'_> {
             self.open(group.id).await.map_err(|error| in_namespace(namespace, error))
         });
         opened.buffer_unordered(GROUPS_AT_ONCE).try_collect::<()>().await?;
-        let copied = stream::iter(groups).map(|(namespace, group)| async move {
-            let copied = self.copy(group, copy).await;
+        let limit = &self.cluster.copy_limit();
+        let copied = groups.iter().map(|(namespace, group)| async move {
+            let copied = limit.run(group.id, self.copy(group, copy)).await;
             Ok::<_, Error>((group.id, copied.map_err(|error| in_namespace(namespace, error))?))
         });
-        copied.buffer_unordered(COPIES_AT_ONCE).try_collect().await
+        FuturesUnordered::from_iter(copied).try_collect().await
     }
 
     async fn open(&self, group: GroupId) -> Result<()> {

@@ -15,8 +15,6 @@ use flotilla_topology::units::format_size;
 use pause::PauseEnd;
 use std::time::{Duration, Instant};
 
-/// Parents whose rows are copied at the same time. Each has about 16 MiB in memory.
-pub(super) const COPIES_AT_ONCE: usize = 4;
 /// Parents whose last entries are copied at the same time.
 const TAILS_AT_ONCE: usize = 64;
 /// Rounds in a row that may fail because a node has.
@@ -112,10 +110,14 @@ impl Copier<'_> {
     /// Runs rounds until all rows are copied and little of the log is left.
     async fn catch_up(&self, parents: &mut [Parent<'_>]) -> Result<(), Setback> {
         let (mut pace, mut failures) = (Pace::default(), 0);
-        let (mut at_once, mut next) = (COPIES_AT_ONCE, Next::Round);
+        let (mut copies_rows, mut next) = (true, Next::Round);
         while next == Next::Round {
             let began = Instant::now();
-            let turns = match all(at_once, parents.iter_mut().map(|it| it.turn())).await {
+            let turns = match copies_rows {
+                true => all(parents.len(), parents.iter_mut().map(|it| it.limited_turn())).await,
+                false => all(TAILS_AT_ONCE, parents.iter_mut().map(|it| it.turn())).await,
+            };
+            let turns = match turns {
                 Err(Setback::Failed(Error::Unreachable(why))) if failures < FAILED_ROUNDS_MAX => {
                     failures += 1;
                     (self.notify)(Event::Delayed(&format!("{why}; trying again")));
@@ -138,7 +140,7 @@ impl Copier<'_> {
                 ))));
             }
             // The first round after the rows still has a long log to replay.
-            at_once = if round.copied_rows { COPIES_AT_ONCE } else { TAILS_AT_ONCE };
+            copies_rows = round.copied_rows;
             self.shared.stop_at("copying").await;
         }
         Ok(())

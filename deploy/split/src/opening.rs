@@ -1,6 +1,6 @@
 //! Waits after the swap until all children serve, and refills those that have lost rows.
 
-use super::copy::{COPIES_AT_ONCE, REPORT_INTERVAL};
+use super::copy::REPORT_INTERVAL;
 use super::parent::{Setback, Shared, all};
 use super::refill::refill;
 use super::{Event, Finished, Splitter};
@@ -98,7 +98,10 @@ impl Splitter<'_> {
         shared.run |= SPLIT_SESSION_MIN;
         let began = Instant::now();
         let refills = map.groups_of(retired.id).map(|parent| {
-            refill(&shared, (parent, split.attempt), lineage::successors(&map, parent.id), unfilled)
+            let children = lineage::successors(&map, parent.id);
+            shared
+                .copies
+                .run(parent.id, refill(&shared, (parent, split.attempt), children, unfilled))
         });
         let report = async {
             loop {
@@ -107,7 +110,7 @@ impl Splitter<'_> {
             }
         };
         let refilled = tokio::select! {
-            refilled = all(COPIES_AT_ONCE, refills) => refilled,
+            refilled = all(map.groups.len(), refills) => refilled,
             replaced = self.cluster.watch() => Err(replaced.into()),
             never = report => never,
         };

@@ -9,8 +9,9 @@ use super::pace::Round;
 use super::stop::stop_at;
 use bytes::Bytes;
 use flotilla_backup::Error;
-use flotilla_backup::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
+use flotilla_backup::cluster::{Cluster, GroupLimit, LEADER_TIMEOUT, unexpected};
 use flotilla_backup::log::{self, ENTRY_BYTES_MAX, Selection};
+use flotilla_base::node_limit::NodeLimit;
 use flotilla_group::messages::backup::{Answer, Call, LogHold, Position, Step};
 use flotilla_group::messages::split::{SplitState, SplitStep};
 use flotilla_model::view::Row;
@@ -23,7 +24,6 @@ use futures::{StreamExt, TryStreamExt, future, stream};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tokio::sync::Semaphore;
 
 /// How long rows are read from one snapshot. The log grows meanwhile.
 const ROWS_TIME: Duration = Duration::from_secs(3);
@@ -31,8 +31,8 @@ const ROWS_TIME: Duration = Duration::from_secs(3);
 const PAGES_AHEAD: usize = 4;
 /// Batches in flight to one child.
 const LOADS_AT_ONCE: usize = 3;
-/// The size of the batches in flight to all children. Groups share a node's log and connections, so
-/// a client's write may queue behind all of them.
+/// The size of the batches in flight to the replicas on one node. Groups share a node's log and
+/// connections, so a client's write may queue behind all of them.
 const WINDOW_BYTES: usize = 4 << 20;
 /// Children of one parent that are sent requests at the same time.
 const CHILDREN_AT_ONCE: usize = 256;
@@ -74,17 +74,28 @@ pub(super) struct Shared<'a> {
     sizes: BTreeMap<GroupId, u64>,
     /// Locked while an entry that takes several answers is in memory.
     large_entry: tokio::sync::Mutex<()>,
-    /// The free part of [`WINDOW_BYTES`].
-    window: Semaphore,
+    /// The free part of each node's [`WINDOW_BYTES`].
+    window: NodeLimit,
+    /// Limits the parents whose rows are copied. Each has about 16 MiB in memory.
+    pub(super) copies: GroupLimit,
 }
 
 impl<'a> Shared<'a> {
     pub(super) fn new(cluster: &'a Cluster, routing: Routing) -> Shared<'a> {
         let (estimate, large_entry) = Default::default();
-        let window = Semaphore::new(WINDOW_BYTES);
+        let (window, copies) = (NodeLimit::new(WINDOW_BYTES), cluster.copy_limit());
         let groups = cluster.recent_status().map(|it| it.facts.groups).unwrap_or_default();
         let sizes = groups.iter().map(|it| (it.group, it.bytes)).collect();
-        Shared { cluster, run: rand::random(), routing, estimate, sizes, large_entry, window }
+        Shared {
+            cluster,
+            run: rand::random(),
+            routing,
+            estimate,
+            sizes,
+            large_entry,
+            window,
+            copies,
+        }
     }
 
     /// Shows the operator the progress of a run that began then, and returns it.
@@ -103,9 +114,10 @@ impl<'a> Shared<'a> {
         stop_at(&self.cluster.map().name, state).await;
     }
 
-    /// Sends a batch once the window has room for it. A larger one takes the whole window.
-    async fn in_window<T>(&self, batch: &Call, send: impl Future<Output = T>) -> T {
-        let _permit = self.window.acquire_many(batch_bytes(batch).min(WINDOW_BYTES) as u32).await;
+    /// Sends a batch once all nodes of a child have room for it. A larger one takes a whole window.
+    async fn in_window<T>(&self, child: GroupId, batch: &Call, send: impl Future<Output = T>) -> T {
+        let _permits =
+            self.window.acquire_all(self.cluster.replicas(child), batch_bytes(batch)).await;
         send.await
     }
 }
@@ -136,10 +148,10 @@ pub(super) async fn step(
 }
 
 async fn load(shared: &Shared<'_>, child: &mut Child, timeout: Duration) -> Result<(), Setback> {
-    let (cluster, mut loaded) = (shared.cluster, 0);
+    let (cluster, group, mut loaded) = (shared.cluster, child.group, 0);
     if let Some(node) = &child.leader {
         let calls =
-            child.unsent.iter().map(|call| shared.in_window(call, cluster.call(node, call)));
+            child.unsent.iter().map(|call| shared.in_window(group, call, cluster.call(node, call)));
         let mut answers = stream::iter(calls).buffered(LOADS_AT_ONCE);
         while let Some(Ok(Answer::Split(state))) = answers.next().await {
             (loaded, child.at) = (loaded + 1, state.at);
@@ -147,11 +159,12 @@ async fn load(shared: &Shared<'_>, child: &mut Child, timeout: Duration) -> Resu
     }
     // After a batch has arrived early or the leader has changed, the rest go one at a time.
     for call in &child.unsent[loaded..] {
-        let send = cluster.at_leader(child.group, call, timeout);
-        let (answer, node) = shared.in_window(call, send).await.map_err(|error| match error {
-            Error::Unreachable(_) => error.within("", " (its node may be throttling writes)"),
-            error => error,
-        })?;
+        let send = cluster.at_leader(group, call, timeout);
+        let (answer, node) =
+            shared.in_window(group, call, send).await.map_err(|error| match error {
+                Error::Unreachable(_) => error.within("", " (its node may be throttling writes)"),
+                error => error,
+            })?;
         (child.at, child.leader) = (state_in(answer)?.at, Some(node));
     }
     child.unsent.clear();
@@ -231,6 +244,11 @@ impl<'a> Parent<'a> {
 
     fn has_rows_left(&self) -> bool {
         self.feed.checkpoint.next_row.is_some()
+    }
+
+    /// As [`Parent::turn`], once the limit on copies allows it.
+    pub(super) async fn limited_turn(&mut self) -> Result<Round, Setback> {
+        self.shared.copies.run(self.group, self.turn()).await
     }
 
     /// Replays the log up to the present, and copies rows for a while if any are left.

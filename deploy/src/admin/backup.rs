@@ -39,6 +39,9 @@ pub struct BackupArgs {
     #[arg(long, value_name = "NUMBER", requires = "out",
         conflicts_with_all = ["follow", "if_missing", "node", "list", "release"])]
     before_rewind: Option<u32>,
+    /// Groups that are copied at once. Default: one for each node, within 4 to 32.
+    #[arg(long, value_name = "GROUPS", requires = "out", value_parser = access::parallel())]
+    parallel: Option<usize>,
     /// Read every file and check it: of the backup that --out writes, or of the one at DIR.
     #[arg(long, value_name = "DIR", num_args = 0..=1, group = "what",
         value_parser = access::location)]
@@ -66,6 +69,12 @@ pub struct BackupArgs {
     s3: S3Args,
     #[command(flatten)]
     common: Common,
+}
+
+impl BackupArgs {
+    async fn open(&self) -> anyhow::Result<Cluster> {
+        Ok(self.common.open(false).await?.copying_at_once(self.parallel))
+    }
 }
 
 /// Runs `flotilla backup`.
@@ -157,7 +166,7 @@ async fn back_up(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
     if let Some(rewind) = args.before_rewind {
         return before_rewind::back_up(args, out, rewind).await;
     }
-    let cluster = args.common.open(false).await?.allowing_incomplete(args.allow_incomplete);
+    let cluster = args.open().await?.allowing_incomplete(args.allow_incomplete);
     if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
     }
@@ -209,7 +218,7 @@ fn print_plan(args: &BackupArgs, (cluster, names): (&str, Vec<&str>), out: &str,
 async fn follow(args: &BackupArgs, out: &str) -> anyhow::Result<()> {
     args.pace.check()?;
     let stop = Stop::listen()?;
-    let cluster = args.common.open(false).await?;
+    let cluster = args.open().await?;
     if args.common.dry_run() {
         return dry_run(args, &cluster, out).await;
     }

@@ -76,7 +76,11 @@ pub struct RestoreArgs {
     /// Partitions of each namespace that has to be created. Default: as in the backup.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1024))]
     partitions: Option<u32>,
-    /// Directory for a temporary copy of the restored data. Default: the system's.
+    /// Groups that are rebuilt and loaded at once. Default: four for each node, at most 128.
+    #[arg(long, value_name = "GROUPS", conflicts_with = "rollback",
+        value_parser = access::parallel())]
+    parallel: Option<usize>,
+    /// Directory for a temporary copy of those groups. Default: the system's.
     #[arg(long, value_name = "DIR")]
     scratch: Option<PathBuf>,
     /// Delete what an unfinished restore has loaded, and serve clients again: in the namespaces
@@ -105,6 +109,7 @@ impl RestoreArgs {
             at_ms: self.at,
             partitions: self.partitions,
             scratch: self.scratch.clone().unwrap_or_else(std::env::temp_dir),
+            parallel: self.parallel,
             users: self.users,
             dry_run: self.common.dry_run(),
         }

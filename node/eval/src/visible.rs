@@ -11,6 +11,7 @@ use flotilla_model::{
     Element, Floor, Head, Type, chunks, decode_element_since, decode_head_since, synced,
 };
 use flotilla_topology::slot::Slot;
+use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
 use std::io;
@@ -109,11 +110,16 @@ impl<'r> Visible<'r> {
 
     /// All keys, by slot and name.
     pub fn keys(&self) -> impl Iterator<Item = io::Result<Key>> {
+        self.keys_in(SlotRange::ALL)
+    }
+
+    /// The keys of some slots, in the same order.
+    pub fn keys_in(&self, slots: SlotRange) -> impl Iterator<Item = io::Result<Key>> {
         let decode = move |(row, value): Row| match keys::decode(&row).map_err(io::Error::other)? {
             RowKey::Head { slot, key } => self.decode_key(slot, key, &value),
             _ => Ok(None),
         };
-        let rows = self.rows.scan(keys::of_kind(keys::HEAD), false);
+        let rows = self.rows.scan(keys::of_slots(keys::HEAD, slots), false);
         rows.filter_map(move |row| row.and_then(decode).transpose())
     }
 

@@ -1,6 +1,7 @@
 //! The cluster or standalone node that is backed up or restored: its map, and requests to the
 //! leaders of its groups.
 
+mod group_limit;
 mod identity;
 mod size_limit;
 mod split_requests;
@@ -8,6 +9,7 @@ mod splits;
 mod standalone;
 mod users;
 
+pub use group_limit::GroupLimit;
 pub use identity::Directories;
 pub use split_requests::PauseAnswer;
 pub(crate) use splits::replaced;
@@ -74,6 +76,8 @@ pub struct Cluster {
     probed: Mutex<BTreeMap<(NamespaceId, ClusterId), u64>>,
     /// Whether a copy that PD shows to be incomplete counts as stale.
     pub(crate) allows_incomplete: bool,
+    /// The groups that the operator wants copied at once.
+    parallel: Option<usize>,
     /// The last successful search for the leader of each group.
     leaders: Mutex<BTreeMap<GroupId, LeaderSearch>>,
 }
@@ -136,14 +140,33 @@ impl Cluster {
     async fn over(route: Route) -> Result<Cluster> {
         let (map, status) = route.fetch_map().await?;
         let (map, status) = (Mutex::new(Arc::new(map)), Mutex::new(status));
-        let (probed, leaders) = Default::default();
+        let (probed, parallel, leaders) = Default::default();
         let fetched = Mutex::new(Instant::now());
-        Ok(Cluster { route, map, status, fetched, probed, allows_incomplete: false, leaders })
+        Ok(Cluster {
+            route,
+            map,
+            status,
+            fetched,
+            probed,
+            allows_incomplete: false,
+            parallel,
+            leaders,
+        })
     }
 
     /// Whether to copy a namespace that lacks a peer's data, with a warning.
     pub fn allowing_incomplete(self, allows_incomplete: bool) -> Cluster {
         Cluster { allows_incomplete, ..self }
+    }
+
+    /// Sets how many groups are copied at once, in place of a number that follows the nodes.
+    pub fn copying_at_once(self, parallel: Option<usize>) -> Cluster {
+        Cluster { parallel, ..self }
+    }
+
+    /// The limit for one copy of some groups.
+    pub fn copy_limit(&self) -> GroupLimit {
+        GroupLimit::of_copies(self.map(), self.parallel)
     }
 
     /// PD's status, unless PD has not answered lately or has lost its store.
@@ -321,7 +344,7 @@ impl Cluster {
     }
 
     /// The nodes with replicas of a group, its leader first.
-    pub(crate) fn replicas(&self, group: GroupId) -> Vec<String> {
+    pub fn replicas(&self, group: GroupId) -> Vec<String> {
         let map = self.map();
         let Some(info) = map.group(group) else { return Vec::new() };
         let mut nodes = candidates(info);

@@ -3,14 +3,14 @@
 //! The batches depend only on the restored state, the selection and the target's slots. A resumed
 //! restore therefore computes them again, and skips those that a group has.
 //!
-//! Groups load side by side, in *lanes*. A lane ends at each slot at which both a group of the source
-//! and one of the target end. A target with another routing has a single lane.
+//! Groups load side by side. Each group of the target has a *lane*, which reads the keys of its slots
+//! on a thread of its own. With another routing, one lane reads for all groups.
 
-use crate::cluster::{Cluster, LEADER_TIMEOUT, unexpected};
+use crate::cluster::{Cluster, GroupLimit, LEADER_TIMEOUT, unexpected};
 use crate::contents::{self, WEIGHT_MAX};
 use crate::error::{Result, blocking};
 use crate::manifest::Namespace;
-use crate::replay::Replay;
+use crate::replay::{Replay, Waves};
 use bytes::Bytes;
 use flotilla_eval::load::Piece;
 use flotilla_eval::visible::{Key, Visible};
@@ -18,16 +18,14 @@ use flotilla_group::messages::backup::{Answer, InPlaceStep, Step};
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::routing::Routing;
 use flotilla_topology::slot::SlotRange;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::FuturesUnordered;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Lanes that run at once: for each live node of the target, and in all. Each has a thread.
-const LANES_PER_NODE: usize = 4;
-const LANES_MAX: usize = 128;
 /// Batches of a lane that are read ahead of the one being sent.
 const BATCHES_AHEAD: usize = 2;
 /// Batches that are filled at once, each for another group.
@@ -36,7 +34,6 @@ const OPEN_BATCHES_MAX: usize = 128;
 /// The keys to send, and how the target divides them.
 #[derive(Clone)]
 pub(super) struct Batches {
-    pub(super) replay: Replay,
     pub(super) source: Namespace,
     pub(super) at_ms: u64,
     pub(super) prefix: Bytes,
@@ -98,134 +95,155 @@ impl Batches {
         key.name.starts_with(&self.prefix) && expiry.is_none_or(|ms| ms > self.expired_ms)
     }
 
-    /// The number of keys, including those that have no visible element.
-    pub(super) async fn estimate_keys(&self) -> Result<u64> {
-        let this = self.clone();
+    /// The number of keys, including those that have no visible element. `None` if counting them
+    /// would take a further replay.
+    pub(super) async fn estimate_keys(&self, waves: &Waves) -> Result<Option<u64>> {
+        let [groups] = &waves.of(&self.source)[..] else { return Ok(None) };
+        let replay = waves.with(groups[0].0).await?;
+        let (this, rows) = (self.clone(), replay.clone());
         let count = move || -> io::Result<u64> {
             let mut count = 0;
             for (group, _) in this.source.partitions() {
-                for key in Visible::at(&this.replay.rows(group), this.at_ms)?.keys() {
+                for key in Visible::at(&rows.rows(group), this.at_ms)?.keys() {
                     count += key.map(|key| u64::from(!key.is_hidden() && this.selects(&key)))?;
                 }
             }
             Ok(count)
         };
-        blocking(count).await.map_err(|error| self.replay.failed(&error))
+        blocking(count).await.map(Some).map_err(|error| replay.failed(&error))
     }
 
     /// Passes every batch to `send`, in order within each group. Returns the number of batches of
     /// each group.
     pub(super) async fn each(
         &self,
-        cluster: &Cluster,
+        waves: &Waves,
         send: impl AsyncFn(Batch) -> Result<()>,
     ) -> Result<Vec<u64>> {
-        let nodes = cluster.map().nodes.iter().filter(|node| node.alive).count();
-        let targets = self.groups.iter().map(|(_, slots)| *slots);
-        let lanes = lanes(
-            self.source.partitions(),
-            targets.filter(|_| self.routing == self.source.routing),
-        );
-        let (this, mut counts) = (Arc::new(self.clone()), vec![0; self.groups.len()]);
-        let sent = stream::iter(lanes).map(|lane| this.send_lane(lane, &send));
-        let mut sent = sent.buffer_unordered((nodes.max(1) * LANES_PER_NODE).min(LANES_MAX));
-        while let Some(lane) = sent.try_next().await? {
-            lane.into_iter().for_each(|(index, (batches, _))| counts[index] = batches);
+        let mut lanes = match self.routing == self.source.routing {
+            true => Vec::from_iter(self.groups.iter().map(|(_, slots)| Lane::new(*slots))),
+            false => vec![Lane::new(SlotRange::ALL)],
+        };
+        let (this, limit) = (Arc::new(self.clone()), &waves.limit);
+        for groups in waves.of(&self.source) {
+            let replay = waves.with(groups[0].0).await?;
+            let sent = stream::iter(lanes).map(|lane| {
+                let own = groups.iter().filter(|(_, slots)| slots.intersects(&lane.slots));
+                let own = own.copied().collect();
+                this.send_lane(lane, (&replay, own), limit, &send)
+            });
+            lanes = sent.buffer_unordered(limit.at_once()).try_collect().await?;
         }
+        let mut counts = vec![0; self.groups.len()];
+        let last = lanes.into_iter().flat_map(|lane| lane.last);
+        last.for_each(|(index, (number, _))| counts[index] = number);
         Ok(counts)
     }
 
-    /// Returns the last number and checksum of each group that has got a batch, by its position.
+    /// Sends what some groups of the source have for a lane. A target has one batch in flight.
     async fn send_lane(
         self: &Arc<Self>,
-        lane: Vec<GroupId>,
+        mut lane: Lane,
+        (replay, groups): (&Replay, Vec<(GroupId, SlotRange)>),
+        limit: &GroupLimit,
         send: &impl AsyncFn(Batch) -> Result<()>,
-    ) -> Result<BTreeMap<usize, (u64, u32)>> {
-        let ((batches, mut received), this) = (mpsc::channel(BATCHES_AHEAD), Arc::clone(self));
-        let read = blocking(move || this.read(&lane, &batches));
+    ) -> Result<Lane> {
+        if groups.is_empty() {
+            return Ok(lane);
+        }
+        let (batches, mut received) = mpsc::channel::<Batch>(BATCHES_AHEAD);
+        let (this, rows) = (Arc::clone(self), replay.clone());
+        let read = blocking(move || {
+            lane.read(&this, (&rows, &groups), &batches)?;
+            io::Result::Ok(lane)
+        });
         let send = async move {
-            let mut sent = BTreeMap::new();
-            while let Some((index, pieces)) = received.recv().await {
-                let last: &mut (u64, u32) = sent.entry(index).or_default();
-                *last = (last.0 + 1, crc32c::crc32c_append(last.1, &Step::encode_pieces(&pieces)));
-                let (group, (number, checksum)) = (self.groups[index].0, *last);
-                send(Batch { index, group, number, checksum, pieces }).await?;
+            let (mut in_flight, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+            let (mut next, mut has_more) = (None::<Batch>, true);
+            loop {
+                if let Some(batch) = next.take_if(|it| busy.insert(it.group)) {
+                    let group = batch.group;
+                    in_flight.push(limit.run(group, send(batch)).map_ok(move |()| group));
+                }
+                tokio::select! {
+                    Some(sent) = in_flight.next() => drop(busy.remove(&sent?)),
+                    batch = received.recv(), if has_more && next.is_none()
+                        && busy.len() < limit.at_once() => (has_more, next) = (batch.is_some(), batch),
+                    else => return Result::Ok(()),
+                }
             }
-            Result::Ok(sent)
         };
         // A failed sender drops the receiver, which stops the reader.
         let (read, sent) = tokio::join!(read, send);
-        let sent = sent?;
-        read.map_err(|error| self.replay.failed(&error))?;
-        Ok(sent)
+        sent?;
+        read.map_err(|error| replay.failed(&error))
+    }
+}
+
+/// Cuts the keys of some slots of the source into batches. It continues from wave to wave.
+struct Lane {
+    slots: SlotRange,
+    /// The pieces and the weight of each batch that is being filled, by the position of its group.
+    open: BTreeMap<usize, (Vec<Piece>, usize)>,
+    /// The last number and checksum of each group that has got a batch.
+    last: BTreeMap<usize, (u64, u32)>,
+}
+
+impl Lane {
+    fn new(slots: SlotRange) -> Lane {
+        Lane { slots, open: BTreeMap::new(), last: BTreeMap::new() }
     }
 
     fn read(
-        &self,
-        lane: &[GroupId],
-        batches: &mpsc::Sender<(usize, Vec<Piece>)>,
+        &mut self,
+        all: &Batches,
+        (replay, groups): (&Replay, &[(GroupId, SlotRange)]),
+        batches: &mpsc::Sender<Batch>,
     ) -> io::Result<()> {
-        let Batches { replay, source, groups, routing, at_ms, .. } = self;
         let send = |batch| batches.blocking_send(batch).map_err(|_| io::Error::other("stopped"));
-        // Under the source's routing, keys arrive group by group. Under another they alternate.
-        let open_max = if *routing == source.routing { 1 } else { OPEN_BATCHES_MAX };
-        let mut open: BTreeMap<usize, (Vec<Piece>, usize)> = BTreeMap::new();
-        let mut add = |piece: Piece| -> io::Result<()> {
-            let slot = routing.slot(&piece.key);
-            let index =
-                groups.partition_point(|(_, slots)| slots.last < slot).min(groups.len() - 1);
-            let weight: usize =
-                piece.items.iter().map(|item| contents::weight(&piece.key, item)).sum();
-            let closes = match open.get(&index) {
-                Some((_, held)) => (held + weight > WEIGHT_MAX).then_some(index),
-                None if open.len() < open_max => None,
-                None => open.iter().max_by_key(|(_, (_, held))| *held).map(|(index, _)| *index),
-            };
-            if let Some((index, (pieces, _))) = closes.and_then(|index| open.remove_entry(&index)) {
-                send((index, pieces))?;
-            }
-            let (pieces, held) = open.entry(index).or_default();
-            pieces.push(piece);
-            *held += weight;
-            Ok(())
-        };
         let selects = |key: &Key| {
-            if key.is_partial() && self.selects(key) {
+            if key.is_partial() && all.selects(key) {
                 contents::warn_of_partial(&key.name);
             }
-            self.selects(key)
+            all.selects(key)
         };
-        for group in lane {
-            contents::keys_where(&replay.rows(*group), *at_ms, &selects, &mut add)?;
+        for (group, slots) in groups {
+            let selection = (self.slots, &selects as _);
+            let mut add = |piece| self.add(all, piece).map_or(Ok(()), send);
+            contents::keys_where(&replay.rows(*group), all.at_ms, selection, &mut add)?;
+            while slots.last >= self.slots.last
+                && let Some(&index) = self.open.keys().next()
+            {
+                self.close(all, index).map_or(Ok(()), send)?;
+            }
         }
-        open.into_iter().try_for_each(|(index, (pieces, _))| send((index, pieces)))
+        Ok(())
     }
-}
 
-/// The source's groups of each lane. No two lanes have keys for the same target.
-fn lanes(
-    sources: Vec<(GroupId, SlotRange)>,
-    targets: impl Iterator<Item = SlotRange>,
-) -> Vec<Vec<GroupId>> {
-    let ends = BTreeSet::from_iter(targets.map(|slots| slots.last));
-    let lanes = sources.split_inclusive(|(_, slots)| ends.contains(&slots.last));
-    lanes.map(|lane| lane.iter().map(|(group, _)| *group).collect()).collect()
+    /// Returns the batch that has to be sent to make room for the piece.
+    fn add(&mut self, all: &Batches, piece: Piece) -> Option<Batch> {
+        let (slot, groups) = (all.routing.slot(&piece.key), &all.groups);
+        let index = groups.partition_point(|(_, slots)| slots.last < slot).min(groups.len() - 1);
+        let weight: usize = piece.items.iter().map(|item| contents::weight(&piece.key, item)).sum();
+        let closes = match self.open.get(&index) {
+            Some((_, held)) => (held + weight > WEIGHT_MAX).then_some(index),
+            None if self.open.len() < OPEN_BATCHES_MAX => None,
+            None => self.open.iter().max_by_key(|(_, (_, held))| *held).map(|(index, _)| *index),
+        };
+        let closed = closes.and_then(|index| self.close(all, index));
+        let (pieces, held) = self.open.entry(index).or_default();
+        pieces.push(piece);
+        *held += weight;
+        closed
+    }
+
+    fn close(&mut self, all: &Batches, index: usize) -> Option<Batch> {
+        let ((pieces, _), last) = (self.open.remove(&index)?, self.last.entry(index).or_default());
+        *last = (last.0 + 1, crc32c::crc32c_append(last.1, &Step::encode_pieces(&pieces)));
+        let (group, (number, checksum)) = (all.groups[index].0, *last);
+        Some(Batch { index, group, number, checksum, pieces })
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lane_ends_where_groups_of_both_sides_end() {
-        let sizes = |from: u32, into: u32| {
-            let sources =
-                (0..from).map(|it| (GroupId(it), SlotRange::partition(it, from))).collect();
-            let targets = (0..into).map(|it| SlotRange::partition(it, into));
-            Vec::from_iter(lanes(sources, targets).iter().map(Vec::len))
-        };
-        assert_eq!([sizes(4, 4), sizes(4, 16)], [[1; 4]; 2]);
-        assert_eq!([sizes(4, 2), sizes(4, 6)], [[2; 2]; 2]);
-        assert_eq!([sizes(4, 3), sizes(4, 0)], [[4]; 2]);
-    }
-}
+mod tests;

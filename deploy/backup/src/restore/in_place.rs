@@ -13,12 +13,11 @@ mod rebuild;
 use super::batches::{Batch, Batches, Census};
 use super::{each_group, in_target, settings};
 use crate::cluster::{self, Cluster, LEADER_TIMEOUT, unexpected};
-use crate::contents;
 use crate::error::{Error, Result};
 use crate::manifest::Namespace;
 use crate::point::{Point, Source};
 use crate::progress::{Phase, Report};
-use crate::replay::Replay;
+use crate::replay::Waves;
 use crate::store::Store;
 use bytes::Bytes;
 use flotilla_base::clock::wall_ms;
@@ -222,15 +221,9 @@ impl<'a> Target<'a> {
     }
 
     /// Writes the keys, or with `dry_run` only counts them.
-    pub async fn write(
-        &self,
-        replay: &Replay,
-        dry_run: bool,
-        report: Report<'_>,
-    ) -> Result<Counts> {
+    pub async fn write(&self, waves: &Waves, dry_run: bool, report: Report<'_>) -> Result<Counts> {
         let (run, mut defects) = (self.run(), Vec::new());
         let batches = Batches {
-            replay: replay.clone(),
             source: self.source.clone(),
             at_ms: run.progress.at_ms,
             prefix: self.options.prefix.clone(),
@@ -238,10 +231,10 @@ impl<'a> Target<'a> {
             groups: self.groups.clone(),
             routing: self.routing,
         };
-        let (total, done) = (batches.estimate_keys().await?, Cell::new(0));
+        let (total, done) = (batches.estimate_keys(waves).await?, Cell::new(0));
         let advance = |batch: &Batch| {
             done.set(done.get() + batch.keys().count() as u64);
-            report(Phase::Loading, done.get(), Some(total));
+            report(Phase::Loading, done.get(), total);
         };
         let (mut found, mut skipped) = (Census::default(), Census::default());
         if dry_run {
@@ -249,10 +242,10 @@ impl<'a> Target<'a> {
             let count = async |batch: Batch| {
                 Census::add(&counted, self.cluster, &batch).await.map(|()| advance(&batch))
             };
-            batches.each(self.cluster, count).await?;
+            batches.each(waves, count).await?;
             found = counted.get();
         } else {
-            let sent = self.send(&batches, &run, &advance).await;
+            let sent = self.send((&batches, waves), &run, &advance).await;
             let advice = "; the keys that were written stay, and the same command resumes";
             let ended;
             (ended, skipped) = sent.map_err(|error| in_target(&self.name, error, advice))?;
@@ -292,7 +285,7 @@ impl<'a> Target<'a> {
     /// Returns the groups' final states, and what is left of the skipped batches.
     async fn send(
         &self,
-        batches: &Batches,
+        (batches, waves): (&Batches, &Waves),
         run: &InPlaceRun,
         advance: &dyn Fn(&Batch),
     ) -> Result<(Vec<InPlaceRun>, Census)> {
@@ -314,7 +307,7 @@ impl<'a> Target<'a> {
             }
             super::check_checksum(has, number, checksum)
         };
-        batches.each(cluster, send).await?;
+        batches.each(waves, send).await?;
         // A rebuild ends with `finish`, once all clusters have its keys.
         let last =
             if run.rebuilds { InPlaceStep::Inspect } else { InPlaceStep::Finish { attempt } };
@@ -322,10 +315,8 @@ impl<'a> Target<'a> {
     }
 
     /// Adds the backup's functions, indexes and `notify-keyspace-events`, each if there are none.
-    pub async fn define(&self, replay: &Replay) -> Result<()> {
-        let definitions = contents::definitions(&replay.rows(self.source.partitions()[0].0));
-        let mut definitions = definitions.map_err(|error| replay.failed(&error))?;
-        definitions.database = database_number(&self.name).map_or(0, u32::from);
+    pub async fn define(&self, waves: &Waves) -> Result<()> {
+        let definitions = super::definitions(waves, &self.source, &self.name).await?;
         let define = Step::InPlace(InPlaceStep::Define(definitions));
         let steps =
             self.groups.iter().map(|it| self.cluster.step(it.0, define.clone(), LEADER_TIMEOUT));
@@ -476,8 +467,7 @@ pub async fn restore(
         all = targets(cluster, &point, request, options).await?;
     }
     all.iter().try_for_each(Target::check)?;
-    let (replay, mut namespaces) =
-        (Replay::to(&point, &request.scratch, report).await?, Vec::new());
+    let (waves, mut namespaces) = (request.rows(&point, cluster, report).await?, Vec::new());
     // All targets begin one attempt before any is written, so that a resumed run knows which of
     // them belong to it.
     let first = all.iter().find_map(Target::resumed).or(all.first().map(|it| &it.new));
@@ -487,7 +477,7 @@ pub async fn restore(
         target.begin().await?;
     }
     for target in &all {
-        namespaces.push(target.write(&replay, request.dry_run, report).await?);
+        namespaces.push(target.write(&waves, request.dry_run, report).await?);
     }
     namespaces.iter().try_for_each(Counts::check_whole)?;
     let (at, deletion) = (format_time(point.at_ms), last_deletion(&source, &names, point.at_ms));

@@ -26,12 +26,12 @@ use crate::error::{Error, Result};
 use crate::manifest::{MANIFEST, Manifest, Namespace};
 use crate::point::{Point, Source};
 use crate::progress::{Phase, Report};
-use crate::replay::Replay;
+use crate::replay::Waves;
 use crate::store::Store;
 use batches::{Batch, Batches, Census};
 use flotilla_base::clock::wall_ms;
 use flotilla_base::time::format_time;
-use flotilla_group::messages::backup::{Answer, Progress, Step};
+use flotilla_group::messages::backup::{Answer, Definitions, Progress, Step};
 use flotilla_model::keys;
 use flotilla_model::view::Rows;
 use flotilla_topology::api::NamespaceInfo;
@@ -65,10 +65,24 @@ pub struct Request {
     pub partitions: Option<u32>,
     /// The directory under which the rows are rebuilt.
     pub scratch: PathBuf,
+    /// The groups that are rebuilt and loaded at once. `None` for a number that follows the nodes.
+    pub parallel: Option<usize>,
     /// Also add the users that the target lacks.
     pub users: bool,
     /// Check everything and change nothing.
     pub dry_run: bool,
+}
+
+impl Request {
+    /// Checks every file of a point, and prepares its rows for a restore into `cluster`.
+    pub async fn rows(
+        &self,
+        point: &Point,
+        cluster: &Cluster,
+        report: Report<'_>,
+    ) -> Result<Waves> {
+        Waves::open(point, &self.scratch, (cluster.map(), self.parallel), report).await
+    }
 }
 
 /// What a restore has done, or would do.
@@ -113,9 +127,8 @@ struct Target {
 }
 
 impl Target {
-    fn batches(&self, replay: &Replay, expired_ms: u64) -> Batches {
+    fn batches(&self, expired_ms: u64) -> Batches {
         Batches {
-            replay: replay.clone(),
             source: self.source.clone(),
             at_ms: self.progress.at_ms,
             prefix: Default::default(),
@@ -289,17 +302,19 @@ pub async fn restore(
     let can_count = cluster.map().allows(Feature::RestoresInPlace);
     let mut warnings = point.warnings.clone();
     if can_count || targets.iter().any(|target| target.action.loads()) {
-        let replay = Replay::to(&point, &request.scratch, report).await?;
+        let waves = request.rows(&point, cluster, report).await?;
         for target in targets.iter().filter(|it| can_count && it.action == Action::AlreadyRestored)
         {
-            warnings.extend(check_still_restored(cluster, target, &replay).await?);
+            warnings.extend(check_still_restored(cluster, target, &waves).await?);
         }
         for target in targets.iter_mut().filter(|target| target.groups.is_empty()) {
             let is_numbered = database_number(&target.name).is_some_and(|number| number > 0);
-            if has_data(&replay, &target.source).map_err(|error| replay.failed(&error))? {
-                refuse_obstacle(target)?;
-            } else if is_numbered || target.obstacle.is_some() {
+            if (is_numbered || target.obstacle.is_some())
+                && !has_data(&waves, &target.source).await?
+            {
                 target.action = Action::SkipEmpty;
+            } else {
+                refuse_obstacle(target)?;
             }
         }
         if !request.dry_run {
@@ -308,7 +323,7 @@ pub async fn restore(
                     .await
                     .map_err(|it| in_target(&target.name, it, ""))?;
             }
-            counts = load_all(cluster, &mut targets, &replay, report).await?;
+            counts = load_all(cluster, &mut targets, &waves, report).await?;
         }
     }
     for target in targets.iter().filter(|it| it.action.loads()) {
@@ -333,10 +348,10 @@ fn refuse_obstacle(target: &Target) -> Result<()> {
 async fn check_still_restored(
     cluster: &Cluster,
     target: &Target,
-    replay: &Replay,
+    waves: &Waves,
 ) -> Result<Option<String>> {
-    let (found, batches) = (Cell::default(), target.batches(replay, wall_ms()));
-    batches.each(cluster, async |batch: Batch| Census::add(&found, cluster, &batch).await).await?;
+    let (found, batches) = (Cell::default(), target.batches(wall_ms()));
+    batches.each(waves, async |batch: Batch| Census::add(&found, cluster, &batch).await).await?;
     let found = found.get();
     let gone = format!(
         "{} keys of the earlier restore are gone: --in-place --only-missing brings them back",
@@ -371,16 +386,27 @@ async fn restore_users(
 }
 
 /// Whether a namespace has key rows, functions or indexes.
-fn has_data(replay: &Replay, source: &Namespace) -> std::io::Result<bool> {
+async fn has_data(waves: &Waves, source: &Namespace) -> Result<bool> {
+    let defined = definitions(waves, source, &source.name).await?;
+    if !defined.libraries.is_empty() || !defined.indexes.indexes.is_empty() {
+        return Ok(true);
+    }
     for (group, _) in source.partitions() {
-        let rows = replay.rows(group);
-        let first = rows.scan(keys::of_kind(keys::HEAD), false).next().transpose()?;
-        let defined = contents::definitions(&rows)?;
-        if first.is_some() || !defined.libraries.is_empty() || !defined.indexes.indexes.is_empty() {
+        let replay = waves.with(group).await?;
+        let first = replay.rows(group).scan(keys::of_kind(keys::HEAD), false).next().transpose();
+        if first.map_err(|error| replay.failed(&error))?.is_some() {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// The definitions of a namespace, for the target `into`. Every group has all of them.
+async fn definitions(waves: &Waves, source: &Namespace, into: &str) -> Result<Definitions> {
+    let (group, _) = source.partitions()[0];
+    let replay = waves.with(group).await?;
+    let found = contents::definitions(&replay.rows(group)).map_err(|it| replay.failed(&it))?;
+    Ok(Definitions { database: database_number(into).map_or(0, u32::from), ..found })
 }
 
 async fn create(cluster: &Cluster, target: &mut Target, request: &Request) -> Result<()> {
@@ -395,7 +421,7 @@ async fn create(cluster: &Cluster, target: &mut Target, request: &Request) -> Re
 async fn load_all(
     cluster: &Cluster,
     targets: &mut [Target],
-    replay: &Replay,
+    waves: &Waves,
     report: Report<'_>,
 ) -> Result<Vec<u64>> {
     if let Err(error) = lock(cluster, targets).await {
@@ -417,13 +443,10 @@ async fn load_all(
         }
         let before: u64 = counts.iter().sum();
         let report = |phase, keys, total| report(phase, before + keys, total);
-        let loaded = load(cluster, target, replay, &report).await;
+        let definitions = definitions(waves, &target.source, &target.name).await;
+        let definitions = definitions.map_err(|it| it.within("", UNFINISHED))?;
+        let loaded = load(cluster, target, waves, &report).await;
         let (keys, batches) = loaded.map_err(|it| in_target(&target.name, it, UNFINISHED))?;
-        // Every group of a namespace has all its definitions.
-        let definitions = contents::definitions(&replay.rows(target.source.partitions()[0].0));
-        let mut definitions =
-            definitions.map_err(|it| replay.failed(&it).within("", UNFINISHED))?;
-        definitions.database = database_number(&target.name).map_or(0, u32::from);
         let attempt = target.progress.attempt;
         for (state, batches) in target.groups.iter().zip(batches) {
             let definitions = definitions.clone();
@@ -442,7 +465,7 @@ async fn load_all(
 async fn load(
     cluster: &Cluster,
     target: &Target,
-    replay: &Replay,
+    waves: &Waves,
     report: Report<'_>,
 ) -> Result<(u64, Vec<u64>)> {
     let (attempt, keys) = (target.progress.attempt, Cell::new(0));
@@ -458,7 +481,7 @@ async fn load(
         report(Phase::Loading, keys.get(), None);
         check_checksum(has.unwrap_or_default(), number, checksum)
     };
-    let batches = target.batches(replay, 0).each(cluster, send).await?;
+    let batches = target.batches(0).each(waves, send).await?;
     Ok((keys.get(), batches))
 }
 

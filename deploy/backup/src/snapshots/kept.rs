@@ -1,6 +1,6 @@
 //! Reads groups from the checkpoints that their nodes took before a rewind.
 
-use super::{COPIES_AT_ONCE, Reader, Session};
+use super::{Reader, Session};
 use crate::cluster::{Cluster, unexpected};
 use crate::error::{Error, Result};
 use crate::progress::Report;
@@ -8,7 +8,8 @@ use bytes::Bytes;
 use flotilla_group::messages::backup::{Answer, Call};
 use flotilla_topology::api::{GroupInfo, RewindStart};
 use flotilla_topology::ids::GroupId;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 use std::collections::BTreeMap;
 
 /// Passes each group's rows from before a rewind to `copy`, from any node that can read them.
@@ -22,14 +23,15 @@ pub(crate) async fn copy_all<T>(
 ) -> Result<BTreeMap<GroupId, Result<T>>> {
     let (open, rows) = Default::default();
     let (session, copy) = (&Session { cluster, id, report, open, rows }, &copy);
-    let copied = stream::iter(groups).map(|info| async move {
-        match session.copy_kept(info, before, copy).await {
+    let limit = &cluster.copy_limit();
+    let copied = groups.iter().map(|info| async move {
+        match limit.run(info.id, session.copy_kept(info, before, copy)).await {
             Err(error @ Error::Storage(_)) => Err(error),
             copied => Ok((info.id, copied)),
         }
     });
     tokio::select! {
-        copied = copied.buffer_unordered(COPIES_AT_ONCE).try_collect() => copied,
+        copied = FuturesUnordered::from_iter(copied).try_collect() => copied,
         () = session.keep_renewing() => unreachable!("it renews for ever"),
     }
 }

@@ -10,6 +10,7 @@ use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve::Stop;
 use clap::Args;
+use clap::builder::RangedU64ValueParser;
 use flotilla_backup::cluster::{Cluster, Login, NodeTls};
 use flotilla_backup::store::{Access, Store};
 use flotilla_backup::{Error, Phase};
@@ -25,6 +26,8 @@ use tokio::sync::oneshot;
 
 /// The shortest `--interval`. Each round asks every group and writes a file.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The largest `--parallel`. A restore needs a thread for each group.
+const PARALLEL_MAX: u64 = 256;
 /// How long an interrupted command waits for the thread that then closes its RocksDB.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -115,6 +118,11 @@ impl Pace {
         }
         Ok(())
     }
+}
+
+/// Reads `--parallel`.
+pub fn parallel() -> RangedU64ValueParser<usize> {
+    RangedU64ValueParser::new().range(1..=PARALLEL_MAX)
 }
 
 /// Reads the id of an archive or an export.

@@ -8,7 +8,7 @@ use flotilla_backup::point::Source;
 use flotilla_topology::ids::Incarnation;
 
 pub(super) async fn back_up(args: &BackupArgs, out: &str, rewind: u32) -> anyhow::Result<()> {
-    let cluster = args.common.open(false).await?.allowing_incomplete(args.allow_incomplete);
+    let cluster = args.open().await?.allowing_incomplete(args.allow_incomplete);
     let found = before_rewind::find(&cluster, Incarnation(rewind), &args.namespace).await;
     let checkpoint = found.map_err(exit)?;
     if may_exist(out) && Source::find(&args.s3.open(out, false)?).await.map_err(exit)?.is_some() {

@@ -19,7 +19,7 @@ use flotilla_backup::archive::StaleCause;
 use flotilla_backup::cluster::Cluster;
 use flotilla_backup::manifest::{Manifest, Namespace};
 use flotilla_backup::point::{Point, Source};
-use flotilla_backup::replay::Replay;
+use flotilla_backup::replay::Waves;
 use flotilla_backup::restore::in_place::{Counts, Options, Target};
 use flotilla_backup::restore::{self, Request, settings};
 use flotilla_backup::store::Store;
@@ -90,7 +90,7 @@ pub(super) async fn run(
     if !new.is_empty() && request.at_ms.is_none() {
         check_latest(&rebuild.point)?;
     }
-    let replay = Replay::to(&rebuild.point, &request.scratch, report).await.map_err(exit)?;
+    let waves = request.rows(&rebuild.point, &rebuild.clusters[0], report).await.map_err(exit)?;
     let at = format_time(rebuild.point.current_ms);
     steps.say(format!("the files for the state of `{}` at {at} are intact", backup.cluster_name));
     if !(new.is_empty() || force || request.dry_run) {
@@ -116,7 +116,7 @@ pub(super) async fn run(
     let (mut written, mut missing) = (Vec::new(), 0);
     for (namespace, stage) in stages {
         let outcome = if stage == Stage::Finished {
-            let (absent, words) = rebuild.count_missing(namespace, &replay, report).await?;
+            let (absent, words) = rebuild.count_missing(namespace, &waves, report).await?;
             missing += absent;
             rebuild.finish(namespace, steps).await?;
             words
@@ -125,7 +125,7 @@ pub(super) async fn run(
         } else {
             steps.changed = true;
             let history = History::of(&rebuild.writer(namespace).map(), &namespace.name);
-            let counts = rebuild.fill(namespace, &replay, report).await?;
+            let counts = rebuild.fill(namespace, &waves, report).await?;
             let words = super::counts_in_words(&counts, false);
             written.push((namespace, history, counts));
             words
@@ -359,15 +359,15 @@ impl Rebuild<'_> {
     async fn fill(
         &self,
         namespace: &Namespace,
-        replay: &Replay,
+        waves: &Waves,
         report: Report<'_>,
     ) -> anyhow::Result<Counts> {
         for cluster in self.holders(namespace) {
-            self.target(cluster, namespace).await?.define(replay).await.map_err(exit)?;
+            self.target(cluster, namespace).await?.define(waves).await.map_err(exit)?;
         }
         self.await_links(namespace).await?;
         let target = self.target(self.writer(namespace), namespace).await?;
-        let counts = target.write(replay, false, report).await.map_err(exit)?;
+        let counts = target.write(waves, false, report).await.map_err(exit)?;
         for line in settings::differences(&self.clusters[0], namespace, &namespace.name) {
             eprintln!("warning: {line}");
         }

@@ -6,6 +6,7 @@ pub mod data;
 pub mod export;
 mod history;
 mod in_place;
+mod parallel;
 mod s3;
 mod s3_faults;
 pub mod sources;

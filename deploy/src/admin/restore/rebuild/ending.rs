@@ -5,7 +5,7 @@ use crate::admin::backup::access::exit;
 use anyhow::bail;
 use flotilla_backup::Report;
 use flotilla_backup::manifest::Namespace;
-use flotilla_backup::replay::Replay;
+use flotilla_backup::replay::Waves;
 use flotilla_backup::restore::in_place::Counts;
 use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
@@ -78,12 +78,12 @@ impl Rebuild<'_> {
     pub(super) async fn count_missing(
         &self,
         namespace: &Namespace,
-        replay: &Replay,
+        waves: &Waves,
         report: Report<'_>,
     ) -> anyhow::Result<(u64, String)> {
         let (name, writer) = (&namespace.name, self.writer(namespace));
         let target = self.target(writer, namespace).await?;
-        let counts = target.write(replay, true, report).await.map_err(exit)?;
+        let counts = target.write(waves, true, report).await.map_err(exit)?;
         let (missing, all) = (counts.created, counts.created + counts.kept);
         if missing == 0 {
             return Ok((0, "rebuilt already".to_owned()));

@@ -154,7 +154,7 @@ fn interrupt(node: &Node, words: &[&str]) {
     kill_once_it_writes(&[words, &["--node", &node.address]].concat(), &mut node.database("0"));
 }
 
-fn kill_once_it_writes(words: &[&str], redis: &mut Redis) {
+pub(super) fn kill_once_it_writes(words: &[&str], redis: &mut Redis) {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Process::start(words, &dir.path().join("log"));
     while send(redis, "DBSIZE") == "0" {
@@ -207,27 +207,6 @@ fn an_in_place_restore_selects_counts_and_resumes() {
     send(&mut restored, "FLUSHDB");
     send(&mut restored, "SET one 1");
     refused(other.tool(&words[..3]), "it is not empty");
-}
-
-#[test]
-fn groups_are_restored_side_by_side_and_resume_after_a_kill() {
-    let _machine = busy();
-    let demo = Demo::start(&["--datacenters", "east", "--partitions", "8"]);
-    let (backup, mut redis) = (demo.file("backup").display().to_string(), demo.redis("east", 0));
-    for thousand in 0..40 {
-        let pairs = (0..1000).map(|it| format!(" key:{thousand}:{it} {it:0200}"));
-        assert_eq!(send(&mut redis, &format!("MSET{}", String::from_iter(pairs))), "OK");
-    }
-    let expected = contents(&mut redis);
-    demo.does(&["backup", "--out", &backup]);
-    send(&mut redis, "FLUSHDB");
-    let words = ["restore", "--from", &backup, "--in-place"];
-    kill_once_it_writes(&[&words[..], &["--state", &demo.state]].concat(), &mut redis);
-    let resumed = json(demo.tool(&[&words[..], &["--json"]].concat()));
-    assert_eq!(resumed["namespaces"][0]["created"], 40_000, "{resumed}");
-    assert_eq!(resumed["namespaces"][0]["resumed"], true, "{resumed}");
-    assert_same(&contents(&mut redis), &expected);
-    demo.stop();
 }
 
 /// Writes a list that a restore sends in over 30 pieces, and the key `b`, which it sends before them.
