@@ -1,7 +1,7 @@
 //! Rebuilds the rows of groups from a base and log segments, in a scratch RocksDB.
 //!
-//! [`Replay::to`] does that in a temporary directory, for each of the [`Waves`] of a restore. An export instead keeps a store with
-//! [`Replay::open`], and adds to it with [`Replay::commit`].
+//! [`Replay::to`] does that in a temporary directory, for each of the [`Waves`] of a restore. An
+//! export instead keeps a store with [`Replay::open`], and adds to it with [`Replay::commit`].
 
 mod splits;
 mod waves;
