@@ -47,10 +47,16 @@ impl Regions<'_> {
         ))
     }
 
-    /// When a standby last heard from the home, or the home from any standby.
+    /// When a standby last heard from the home, or the home from any standby. An idle standby
+    /// seldom ticks, but acknowledges each tick of the home.
     fn copy_time(&self, id: ClusterId, home: ClusterId, namespace: &str) -> Option<u64> {
-        let peers =
-            self.clusters().into_iter().filter(|peer| *peer != id && (id == home || *peer == home));
-        peers.filter_map(|peer| self.safe_time_ms(id, peer, namespace)).max()
+        if id != home {
+            return self.safe_time_ms(id, home, namespace);
+        }
+        let own = self.statuses.get(&home)?;
+        let namespace = Some(own.synced(namespace)?.id);
+        let heard =
+            |peer| own.received_from(peer, namespace).max(own.delivered_to(peer, namespace));
+        self.clusters().into_iter().filter_map(heard).max()
     }
 }

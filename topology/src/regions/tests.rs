@@ -450,3 +450,17 @@ fn of_two_restored_copies_the_newer_one_is_advised() {
     });
     assert_eq!(is_behind, "failover --to west --force");
 }
+
+#[test]
+fn an_idle_home_dates_its_copy_by_what_its_standby_has_acknowledged() {
+    for (acknowledged_ms, newest) in [(NOW_MS + 5_000, EAST), (NOW_MS - 5_000, WEST)] {
+        let [mut east, mut west] = healthy();
+        assign(&mut east, EAST, HomeState::Open);
+        assign(&mut west, EAST, HomeState::ReadOnly);
+        east.links[0].state = LinkState::Disconnected;
+        stop_link(&mut west, LinkState::Refused, LinkReason::SenderRolledBack);
+        let time = &mut health(&mut east).safe_times[0];
+        (time.received_ms, time.delivered_ms) = (Some(NOW_MS - 20_000), Some(acknowledged_ms));
+        assert_eq!(Regions::of([&east, &west]).newest_copy(EAST, &[WEST], "jobs"), newest);
+    }
+}
