@@ -15,5 +15,6 @@ mod regions;
 mod rejoin;
 mod resets;
 mod switched_on;
+mod syncer_memory;
 mod syncer_takeover;
 mod two_datacenters;

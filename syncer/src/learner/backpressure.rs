@@ -8,7 +8,7 @@
 //! them resends the same entries repeatedly.
 //!
 //! The limits of many links add up to more than the syncer's `memory`. While that is used up, each
-//! link's limit is its equal share of it, so a link that keeps up is never held back by others.
+//! link's limit is its equal share of it, so no group is held back by another one.
 
 use bytes::Bytes;
 use flotilla_net::transport::{ReplyTo, RpcRefused};
@@ -115,13 +115,16 @@ impl BacklogCounter {
     }
 }
 
-/// An append that is held back, and counts towards a [`SendBudget`] meanwhile.
+/// An append that is held back.
 struct Held {
     came: Instant,
-    append: Append,
-    charge: Charge,
+    reply: ReplyTo,
+    /// `None` if there was no memory for it. It is then refused only once it could have passed,
+    /// because its leader would otherwise resend it several times a second.
+    request: Option<(u16, Bytes, Charge)>,
 }
 
+/// Bytes that count towards the held appends of a [`SendBudget`].
 struct Charge(usize, Arc<SendBudget>);
 
 impl Charge {
@@ -139,6 +142,11 @@ impl Drop for Charge {
 }
 
 type Append = (u16, Bytes, ReplyTo);
+
+fn refuse(reply: ReplyTo) {
+    let why = "the send buffers of this group's links are full";
+    reply.send(Err(RpcRefused::new(RpcRefused::FIRST_FREE, why)));
+}
 
 /// Holds back the appends of one group's learner while any of its links is at the limit.
 pub struct AppendThrottle {
@@ -183,20 +191,17 @@ impl AppendThrottle {
         if held.is_empty() && self.open() {
             return (self.pass)((kind, payload, reply));
         }
-        let bytes: usize = held.iter().map(|it| it.charge.0).sum();
-        let first =
-            self.counters.first().filter(|_| held.len() < HELD_MAX && bytes < HELD_BYTES_MAX);
-        let Some(charge) = first.and_then(|it| Charge::of(payload.len(), &it.backlog.budget))
-        else {
+        let requests = held.iter().filter_map(|it| it.request.as_ref());
+        let bytes: usize = requests.map(|(_, payload, _)| payload.len()).sum();
+        let has_room = held.len() < HELD_MAX && bytes < HELD_BYTES_MAX;
+        let Some(first) = self.counters.first().filter(|_| has_room) else {
             drop(held);
-            let code = RpcRefused::FIRST_FREE;
-            return reply.send(Err(RpcRefused::new(
-                code,
-                "the send buffers of this group's links are full",
-            )));
+            return refuse(reply);
         };
-        held.push_back(Held { came: Instant::now(), append: (kind, payload, reply), charge });
-        first.inspect(|counter| counter.moved.notify_one());
+        let request =
+            Charge::of(payload.len(), &first.backlog.budget).map(|it| (kind, payload, it));
+        held.push_back(Held { came: Instant::now(), reply, request });
+        first.moved.notify_one();
     }
 
     /// Passes held appends on as the backlogs shrink. Exactly one task runs this, for the learner's
@@ -211,9 +216,12 @@ impl AppendThrottle {
             }
             let mut held = self.held.lock();
             while self.open()
-                && let Some(Held { append, .. }) = held.pop_front()
+                && let Some(Held { reply, request, .. }) = held.pop_front()
             {
-                (self.pass)(append);
+                match request {
+                    Some((kind, payload, _)) => (self.pass)((kind, payload, reply)),
+                    None => refuse(reply),
+                }
             }
         }
     }
@@ -260,7 +268,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn links_share_one_budget_and_one_that_keeps_up_is_never_held_back() {
+    async fn links_share_one_budget_and_no_group_holds_another_back() {
         const BUDGET: usize = 10_000;
         for groups in [10, 100] {
             let budget = SendBudget::new(BUDGET);
@@ -291,6 +299,23 @@ mod tests {
             let _ = tokio::time::timeout(RETRY_INTERVAL * 2, &mut tending).await;
             assert!(counter.bytes() > before && used.load(Ordering::Relaxed) == counter.bytes());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_append_without_memory_is_refused_only_once_it_could_pass() {
+        let counter = BacklogCounter::within(&SendBudget::new(1));
+        let pass = |(_, _, reply): Append| reply.send(Ok(Bytes::new()));
+        let throttle = AppendThrottle::new(vec![counter.clone()], 100, pass);
+        counter.add(1);
+        let mut answers = [(); 2].map(|()| {
+            let (reply, answer) = ReplyTo::local();
+            throttle.append(1, vec![0; 50].into(), reply);
+            answer
+        });
+        assert!(answers.iter_mut().all(|answer| answer.try_recv().is_err()), "both wait");
+        counter.sub(1);
+        let _ = tokio::time::timeout(RETRY_INTERVAL, throttle.tend()).await;
+        assert_eq!(answers.map(|mut answer| answer.try_recv().unwrap().is_ok()), [true, false]);
     }
 
     /// An append in the nodes' wire format, with `entries` blank entries. Stream 0 means a
