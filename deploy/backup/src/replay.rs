@@ -4,6 +4,7 @@
 //! export instead keeps a store with [`Replay::open`], and adds to it with [`Replay::commit`].
 
 mod splits;
+mod temporary;
 mod waves;
 
 pub use waves::Waves;
@@ -27,7 +28,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tempfile::TempDir;
+use temporary::Temporary;
 
 /// The key of the note. Every row's key is longer.
 const NOTE: &[u8] = b"n";
@@ -44,7 +45,7 @@ struct Scratch {
     db: DB,
     dir: PathBuf,
     /// Deletes the files of a temporary store. After `db`, which must be closed first.
-    _temporary: Option<TempDir>,
+    _temporary: Option<Temporary>,
 }
 
 /// The rows of one group of a [`Replay`].
@@ -80,11 +81,7 @@ fn unusable(dir: &Path, error: &dyn std::fmt::Display) -> Error {
 impl Replay {
     /// An empty one, in a new private directory under `parent` that is deleted with the last clone.
     pub fn new(parent: &Path) -> Result<Replay> {
-        let mut builder = tempfile::Builder::new();
-        builder
-            .prefix("flotilla-restore-")
-            .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let dir = builder.tempdir_in(parent).map_err(|error| unusable(parent, &error))?;
+        let dir = Temporary::create_in(parent).map_err(|error| unusable(parent, &error))?;
         Replay::at(dir.path().to_owned(), Some(dir))
     }
 
@@ -93,7 +90,7 @@ impl Replay {
         Replay::at(dir.to_owned(), None)
     }
 
-    fn at(dir: PathBuf, temporary: Option<TempDir>) -> Result<Replay> {
+    fn at(dir: PathBuf, temporary: Option<Temporary>) -> Result<Replay> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.set_compression_type(DBCompressionType::Lz4);

@@ -71,7 +71,10 @@ mod tests {
     fn started(new: New, nodes: u32, leaders: u32, asked: Option<usize>) -> usize {
         let mut map = ClusterMap::new(ClusterId(1), "east");
         let addresses = json!({"resp": "", "cluster_resp": "", "rpc": "", "http": ""});
-        let node = |it: u32| json!({"name": it.to_string(), "datacenter": "", "addresses": addresses, "alive": true});
+        let node = |it: u32| {
+            let name = it.to_string();
+            json!({"name": name, "datacenter": "", "addresses": addresses, "alive": true})
+        };
         map.nodes = serde_json::from_value((0..nodes).map(node).collect()).unwrap();
         let group = |it: u32| {
             json!({
