@@ -84,9 +84,11 @@ pub use step::{Answer, Urgency};
 const REVISIONS_PER_LIFE: u64 = 1 << 32;
 
 /// Nodes that a cluster may have.
+#[doc(hidden)]
 pub const NODES_MAX: usize = 256;
 
 /// Syncers that a cluster may have.
+#[doc(hidden)]
 pub const SYNCERS_MAX: usize = 64;
 
 /// When and how the namespace `default` is created.

@@ -72,8 +72,8 @@ struct Round<'a> {
     /// Moves in flight or decided: replacements, and others.
     replacements: usize,
     others: usize,
-    /// How many of them each node sends or receives.
-    transfers: BTreeMap<&'a str, usize>,
+    /// The snapshots that each node sends or receives for them.
+    snapshots: BTreeMap<&'a str, usize>,
     decided: Vec<(OperationKind, GroupId, Change<'a>)>,
 }
 
@@ -136,16 +136,16 @@ impl<'a> Round<'a> {
         let (schedule, members) = (state.schedule(), state.durable.members());
         let kinds = schedule.moves.iter().filter_map(|step| schedule.operation(step.operation));
         let replacements = kinds.filter(|it| is_replacement(&it.kind)).count();
-        let mut transfers = BTreeMap::new();
+        let mut snapshots = BTreeMap::new();
         for step in &schedule.moves {
             let sender = state.durable.groups.get(&step.group).map(|it| &it.preferred_leader);
             for node in step.add.iter().map(|it| &it.node).chain(sender) {
-                *transfers.entry(node.as_str()).or_default() += 1;
+                *snapshots.entry(node.as_str()).or_default() += 1;
             }
         }
         Round {
             state,
-            transfers,
+            snapshots,
             voters: state.confirmed_voters(),
             planner: state.planner(hosts, &members),
             groups: state.durable.groups.values().collect(),
@@ -243,7 +243,7 @@ impl<'a> Round<'a> {
     fn has_room(&self, kind: &OperationKind, index: usize, change: &Change<'a>) -> bool {
         let in_flight = if is_replacement(kind) { self.replacements } else { self.others };
         let (settings, nodes) = (self.state.settings.schedule, self.state.live.shown.nodes.len());
-        let is_free = |node| self.transfers.get(node).is_none_or(|count| *count < MOVES_PER_NODE);
+        let is_free = |node| self.snapshots.get(node).is_none_or(|count| *count < MOVES_PER_NODE);
         in_flight < settings.moves_max
             || (settings.scales_moves
                 && in_flight < (nodes / 2).min(SCALED_MOVES_MAX)
@@ -253,7 +253,7 @@ impl<'a> Round<'a> {
     fn decide(&mut self, kind: OperationKind, index: usize, change: Change<'a>) {
         *(if is_replacement(&kind) { &mut self.replacements } else { &mut self.others }) += 1;
         for node in self.ends(index, &change) {
-            *self.transfers.entry(node).or_default() += 1;
+            *self.snapshots.entry(node).or_default() += 1;
         }
         self.planner.apply_sized(&mut self.members[index], self.sizes[index], &change);
         self.decided.push((kind, self.groups[index].id, change));
