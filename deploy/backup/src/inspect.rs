@@ -5,20 +5,11 @@ use crate::error::Result;
 use crate::manifest::Manifest;
 use crate::point::Source;
 use crate::progress::{Phase, Report};
-use crate::store::Store;
+use crate::store::{Store, files_at_once};
 use flotilla_base::time::format_time;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 use std::collections::BTreeMap;
-
-/// The least and the most files that are read at the same time.
-const FILES_AT_ONCE: (usize, usize) = (4, 32);
-
-/// One file for each processor, within those limits.
-pub(crate) fn files_at_once() -> usize {
-    let processors = std::thread::available_parallelism().map_or(0, usize::from);
-    processors.clamp(FILES_AT_ONCE.0, FILES_AT_ONCE.1)
-}
 
 /// What a location holds. Times are in RFC 3339.
 #[derive(Debug, Clone, Serialize)]

@@ -2,9 +2,8 @@
 
 use crate::archive::{Base, CATALOG, Catalog, Chain, ChainState, Segment, StaleCause, StalePeriod};
 use crate::error::{Error, Result};
-use crate::inspect::files_at_once;
 use crate::manifest::{Manifest, Namespace};
-use crate::store::Store;
+use crate::store::{Store, files_at_once};
 use flotilla_base::time::format_time;
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::NamespaceId;

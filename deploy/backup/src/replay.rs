@@ -10,9 +10,9 @@ mod waves;
 pub use waves::Waves;
 
 use crate::error::{Error, Result, blocking};
-use crate::inspect::files_at_once;
 use crate::point::{Log, Point};
 use crate::progress::{Phase, Report};
+use crate::store::files_at_once;
 use bytes::Bytes;
 use flotilla_eval::large_writes;
 use flotilla_group::messages::backup::SAVED_KINDS;

@@ -18,6 +18,14 @@ use std::sync::Arc;
 pub(crate) const FILE_BYTES_MAX: usize = 256 << 20;
 /// The longest request, which transfers one file.
 const REQUEST_TIMEOUT: &str = "300s";
+/// The least and the most files that are read at the same time.
+const FILES_AT_ONCE: (usize, usize) = (4, 32);
+
+/// One file for each processor, within those limits.
+pub(crate) fn files_at_once() -> usize {
+    let processors = std::thread::available_parallelism().map_or(0, usize::from);
+    processors.clamp(FILES_AT_ONCE.0, FILES_AT_ONCE.1)
+}
 
 /// How to open a location.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,10 +8,10 @@
 use super::Replay;
 use crate::cluster::GroupLimit;
 use crate::error::{Result, blocking};
-use crate::inspect::files_at_once;
 use crate::manifest::{Namespace, Snapshot};
 use crate::point::Point;
 use crate::progress::{Phase, Report};
+use crate::store::files_at_once;
 use flotilla_model::entry::RowOp;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::GroupId;
