@@ -37,7 +37,7 @@ mod tools;
 mod wait;
 mod writers;
 
-pub use client::{Redis, refuses, run, select, send, show, words};
+pub use client::{Redis, refuses, run, select, select_forwarding, send, show, words};
 pub use connection::{Connection, Reply};
 pub use data::{FAR, fill, noise, pipeline};
 pub use demo::{Demo, node_memory};

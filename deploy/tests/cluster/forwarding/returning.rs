@@ -186,7 +186,7 @@ fn a_restored_standby_reads_at_the_home_and_a_new_node_learns_of_its_writes() {
     });
     demo.status_says("at the home until this cluster has rejoined");
     await_writes(&demo, "west");
-    assert_eq!(pipelined(&mut west, "SET moved v; MOVE moved 1"), "OK; 1");
+    assert_eq!(pipelined(&mut connect(&demo, "west"), "SET moved v; MOVE moved 1"), "OK; 1");
 
     demo.ctl(&words("cut east west"));
     ["kill", "wipe", "restart"].iter().for_each(|step| drop(demo.ctl(&[step, "west-n3"])));

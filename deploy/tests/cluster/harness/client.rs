@@ -110,3 +110,12 @@ pub fn select(mut redis: Redis, namespace: &str) -> Redis {
     eventually("the namespace serves", || redis.try_call(&["DBSIZE"]));
     redis
 }
+
+/// As [`select`] at a forwarding port. The wait has a connection of its own, because one that has
+/// got `-LOADING` there cannot write.
+pub fn select_forwarding(address: &str, namespace: &str) -> Redis {
+    drop(select(Redis::new(address), namespace));
+    let mut redis = Redis::new(address);
+    assert_eq!(redis.call(&["SELECT", namespace]), "OK");
+    redis
+}

@@ -2,7 +2,7 @@
 
 use crate::harness::{
     Demo, Process, Redis, busy, ensure, eventually, free_ports, http_get, metric, output_text,
-    select,
+    select_forwarding,
 };
 use serde_json::{Value as Json, json};
 use std::collections::BTreeSet;
@@ -102,7 +102,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     let prometheus = Prometheus::scraping(&demo);
     demo.does(&["namespace", "create", "jobs", "--home=west", "--all-clusters"]);
     demo.does(&["namespace", "alter", "jobs", "--max-size", "1GiB", "--cluster", "east"]);
-    let mut forwarding = select(Redis::new(&demo.address("east", 0, "forwarding")), "jobs");
+    let mut forwarding = select_forwarding(&demo.address("east", 0, "forwarding"), "jobs");
     let mut forward = || eventually("a forwarded write", || forwarding.try_call(&["INCR", "n"]));
     forward();
     prometheus.finds(r#"flotilla_forwarding_seconds_count{cluster="east"} > 0"#);

@@ -7,7 +7,7 @@ use super::witnessed::{
     witness_keeps_its_votes,
 };
 use super::{connect, has_settings, is_restored, standalone_opens_whole};
-use crate::harness::{Demo, Redis, busy, ensure, eventually, http_json, light, select};
+use crate::harness::{Demo, Redis, busy, ensure, eventually, http_json, light, select_forwarding};
 use crate::tools::backup::export::Export;
 use flotilla_topology::api::Facts;
 use serde::Deserialize;
@@ -107,7 +107,7 @@ impl Clusters {
 
     /// Writes in east, which forwards those of `jobs`. Returns the connection that does that.
     fn replicate_new_writes(&self, demo: &Demo) -> Redis {
-        let mut forwarding = select(Redis::new(&demo.address("east", 0, "forwarding")), "jobs");
+        let mut forwarding = select_forwarding(&demo.address("east", 0, "forwarding"), "jobs");
         forwarding.becomes(&["SET", "open", "1"], "OK");
         replays(&mut connect(demo, "east", "default"), &self.later["default"].writes);
         replays(&mut forwarding, &self.later["jobs"].writes);
