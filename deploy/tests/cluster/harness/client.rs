@@ -52,6 +52,11 @@ impl Redis {
         self.runtime.block_on(call).map_err(|error| error.to_string())
     }
 
+    /// Makes the next command open a new connection.
+    pub fn disconnect(&mut self) {
+        self.client = None;
+    }
+
     /// The reply, or the text of an error reply, or why there is none.
     pub fn try_call(&mut self, args: &[&str]) -> Result<Value, String> {
         let reply = self.send(args)?;

@@ -149,7 +149,13 @@ impl Client {
             let Some((index, last)) = acknowledged else { continue };
             match self.read_back(&mut redis, index, last) {
                 Ok(()) => self.record().good_rounds += usize::from(last == number),
-                Err(error) => self.count_error(Access::Read, error),
+                Err(error) => {
+                    // As redis-py does. The port would close this connection at its next write.
+                    if error.starts_with("LOADING ") {
+                        redis.disconnect();
+                    }
+                    self.count_error(Access::Read, error);
+                }
             }
         }
     }
