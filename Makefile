@@ -170,6 +170,7 @@ test-install: rocksdb-source ## runs the demo from `cargo install --git` of the 
 
 bench: $(LAB_BUILD) ## benchmarks one node, one cluster, links and stretched mode, each beside a control; see BENCH_ARGS
 	@./.ci/setup test
+	@./.ci/setup-frameworks || echo "bench: continuing without BullMQ" >&2
 	@./.ci/setup-valkey || echo "bench: continuing without Valkey" >&2
 	@./.ci/setup-kvrocks || echo "bench: continuing without Kvrocks" >&2
 	@$(LAB_BINARY) bench $(BENCH_ARGS)

@@ -5,8 +5,8 @@
 //! other commands.
 
 use bytes::{Buf, Bytes, BytesMut};
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Largest string or reply that a server may send.
@@ -62,6 +62,17 @@ pub enum RespError {
     Unknown(String),
 }
 
+/// What became of the writes of [`Client::overlap`].
+#[derive(Debug, Default)]
+pub struct Overlapped {
+    /// When each write began. Later ones were certainly not sent.
+    pub sent: Vec<Instant>,
+    /// The replies that arrived, each with its time.
+    pub replies: Vec<(Instant, Value)>,
+    /// Why the other replies are missing.
+    pub failure: Option<RespError>,
+}
+
 /// One connection.
 pub struct Client {
     stream: TcpStream,
@@ -108,9 +119,7 @@ impl Client {
     {
         // The flag stays set if this future is cancelled.
         if std::mem::replace(&mut self.broken, true) {
-            return Err(RespError::Unknown(
-                "the connection failed earlier and cannot be reused".into(),
-            ));
+            return Err(unusable());
         }
         self.output.clear();
         for command in commands {
@@ -119,32 +128,84 @@ impl Client {
         let patience = self.patience;
         let replies = tokio::time::timeout(patience, self.exchange(commands.len()))
             .await
-            .map_err(|_| RespError::Unknown(format!("no reply within {patience:?}")))??;
+            .map_err(|_| late(patience))??;
         self.broken = false;
         Ok(replies)
     }
 
+    /// Sends each write's commands at its time from now, without waiting for earlier replies, as on
+    /// a connection that many callers share. The timeout counts from the last write's time.
+    pub async fn overlap(&mut self, writes: &[(Duration, Vec<Vec<String>>)]) -> Overlapped {
+        if std::mem::replace(&mut self.broken, true) {
+            return Overlapped { failure: Some(unusable()), ..Overlapped::default() };
+        }
+        let (began, mut sent, mut replies) = (Instant::now(), Vec::new(), Vec::new());
+        let (mut reader, mut writer) = self.stream.split();
+        let send = async {
+            for (due, commands) in writes {
+                self.output.clear();
+                commands.iter().for_each(|command| encode(command, &mut self.output));
+                tokio::time::sleep_until((began + *due).into()).await;
+                sent.push(Instant::now());
+                writer.write_all(&self.output).await.map_err(lost)?;
+            }
+            Ok(())
+        };
+        let receive = async {
+            for _ in writes.iter().flat_map(|(_, commands)| commands) {
+                let reply = next_reply(&mut reader, &mut self.input).await?;
+                replies.push((Instant::now(), reply));
+            }
+            Ok(())
+        };
+        let patience = self.patience + writes.last().map_or(Duration::ZERO, |(due, _)| *due);
+        let both = tokio::time::timeout(patience, async { tokio::try_join!(send, receive) }).await;
+        let failure = both.unwrap_or_else(|_| Err(late(patience))).err();
+        self.broken = failure.is_some();
+        Overlapped { sent, replies, failure }
+    }
+
     async fn exchange(&mut self, count: usize) -> Result<Vec<Value>, RespError> {
-        let lost = |error: std::io::Error| RespError::Unknown(error.to_string());
         self.stream.write_all(&self.output).await.map_err(lost)?;
         let mut replies = Vec::with_capacity(count);
         while replies.len() < count {
-            match parse(&self.input, DEPTH_MAX).map_err(|what| RespError::Unknown(what.into()))? {
-                Some((value, used)) => {
-                    self.input.advance(used);
-                    replies.push(value);
-                }
-                None if self.input.len() > REPLY_BYTES_MAX => {
-                    return Err(RespError::Unknown("the reply is too large".into()));
-                }
-                None => {
-                    if self.stream.read_buf(&mut self.input).await.map_err(lost)? == 0 {
-                        return Err(RespError::Unknown("the server closed the connection".into()));
-                    }
+            replies.push(next_reply(&mut self.stream, &mut self.input).await?);
+        }
+        Ok(replies)
+    }
+}
+
+fn lost(error: std::io::Error) -> RespError {
+    RespError::Unknown(error.to_string())
+}
+
+fn late(patience: Duration) -> RespError {
+    RespError::Unknown(format!("no reply within {patience:?}"))
+}
+
+fn unusable() -> RespError {
+    RespError::Unknown("the connection failed earlier and cannot be reused".into())
+}
+
+async fn next_reply(
+    stream: &mut (impl AsyncRead + Unpin),
+    input: &mut BytesMut,
+) -> Result<Value, RespError> {
+    loop {
+        match parse(input, DEPTH_MAX).map_err(|what| RespError::Unknown(what.into()))? {
+            Some((value, used)) => {
+                input.advance(used);
+                return Ok(value);
+            }
+            None if input.len() > REPLY_BYTES_MAX => {
+                return Err(RespError::Unknown("the reply is too large".into()));
+            }
+            None => {
+                if stream.read_buf(input).await.map_err(lost)? == 0 {
+                    return Err(RespError::Unknown("the server closed the connection".into()));
                 }
             }
         }
-        Ok(replies)
     }
 }
 
@@ -257,6 +318,22 @@ mod tests {
         fn garbage_never_panics(input in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = parse(&input, DEPTH_MAX);
         }
+    }
+
+    #[tokio::test]
+    async fn overlapping_writes_do_not_wait_and_replies_before_a_failure_are_kept() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let mut client = Client::connect(&address, Duration::from_secs(20)).await.unwrap();
+        let (mut server, _) = listener.accept().await.unwrap();
+        let writes = [0, 5, 60_000].map(|ms| (Duration::from_millis(ms), vec![vec!["A".into()]]));
+        let answer_one_of_two = async move {
+            server.read_exact(&mut [0; 2 * b"*1\r\n$1\r\nA\r\n".len()]).await.unwrap();
+            server.write_all(b":1\r\n").await.unwrap();
+        };
+        let (exchange, ()) = tokio::join!(client.overlap(&writes), answer_one_of_two);
+        assert_eq!((exchange.sent.len(), exchange.replies.len()), (2, 1));
+        assert!(exchange.failure.is_some() && client.overlap(&writes).await.sent.is_empty());
     }
 
     #[tokio::test]

@@ -24,8 +24,8 @@ const LIST_FILL: usize = 100;
 /// Keys of MGET and MSET, members of ZRANGE.
 const SEVERAL: usize = 10;
 /// The script of EVALSHA, a rate limiter, and its SHA-1 digest.
-const SCRIPT: &str = "local n = redis.call('INCR', KEYS[1]) \
-                      if n == 1 then redis.call('EXPIRE', KEYS[1], 3600) end return n";
+pub(super) const SCRIPT: &str = "local n = redis.call('INCR', KEYS[1]) \
+                                 if n == 1 then redis.call('EXPIRE', KEYS[1], 3600) end return n";
 const SCRIPT_DIGEST: &str = "3cd80106763141b00812375402c7e40c08a71d9d";
 /// The channel of PUBLISH.
 pub(super) const CHANNEL: &str = "bench:channel";

@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | `peers` | SET and GET in one cluster | three Valkey nodes with `WAITAOF`; one Redis |
 //! | `types` | the common commands of every type on one node | Kvrocks; the same, unsynced |
+//! | `applications` | job queues, scripts, transactions, expiry | Kvrocks; three Valkey nodes |
 //! | `large_commands` | renames and trims of large collections | Kvrocks |
 //! | `ingest`, `ycsb` | a bulk load and YCSB's mixes on one `store` | Kvrocks |
 //! | `growth` | CPU and restart times of a large `store` | the same when it was small |
@@ -18,9 +19,11 @@
 //! | `wait_regions` | writes that wait for a peer | an `echo` to it; writes that do not wait |
 //! | `forwarding` | the forwarding port of a standby | an `echo` to the home; the plain ports |
 //!
-//! Apart from `stages` and `link_bytes`, which read the syncers' metrics, they use only client
-//! commands, so they can compare any two builds. A load that gets an error fails its section.
+//! Apart from `stages` and `link_bytes`, which read the syncers' metrics, and the serial tasks of
+//! `applications`, they use only client commands, so they can compare any two builds. A load that
+//! gets an error fails its section.
 
+mod applications;
 mod catch_up;
 mod clusters;
 mod control_plane;
@@ -45,6 +48,9 @@ mod valkey;
 mod wait_regions;
 mod ycsb;
 
+pub use applications::{
+    JobPrograms, SHARED_CONNECTION, application_names, applications, shared_connection,
+};
 pub use catch_up::{catch_up, catch_up_from_log};
 pub use clusters::{Linked, Region, Syncer};
 pub use control_plane::{ClusterSize, control_plane};

@@ -24,7 +24,7 @@ pub async fn peers(method: &Method, cluster: &Region) -> Result<Vec<Figure>> {
 async fn compare(method: &Method, cluster: &Region, runner: &Runner) -> Result<Vec<Figure>> {
     let redis = super::super::peers::start(Kind::Redis, runner, &method.config).await?;
     let mut servers = vec![("flotilla", cluster.target()), ("redis", redis.targets[0].clone())];
-    let mut valkey_name = "Valkey is not installed: run .ci/setup-valkey, or give --valkey";
+    let mut valkey_name = valkey::MISSING;
     if let Some(program) = &method.valkey {
         servers.push(("valkey", valkey::start(program, runner, &method.config.dir).await?));
         valkey_name = "three Valkey nodes with WAITAOF";

@@ -13,12 +13,18 @@ use std::path::Path;
 use std::time::Instant;
 
 const REPLICAS: i64 = 2;
+pub(super) const MISSING: &str = "Valkey is not installed: run .ci/setup-valkey, or give --valkey";
+
+/// A server's name in the runner. Number 0 is the primary.
+pub(super) fn name(number: i64) -> String {
+    format!("valkey-{number}")
+}
 
 /// Starts the three servers, and returns the primary once both replicas sync its writes.
 pub(super) async fn start(program: &Path, runner: &Runner, dir: &Path) -> Result<Target> {
     let mut primary: Option<(String, u16)> = None;
     for number in 0..=REPLICAS {
-        let name = format!("valkey-{number}");
+        let name = name(number);
         let (dir, port) = (empty_dir(dir.join(&name))?, HeldPort::any()?);
         let own_port = port.port();
         let mut args = redis_args(own_port, true, &dir);

@@ -13,7 +13,7 @@ use crate::serve::{self, Stop};
 use clap::builder::PossibleValuesParser;
 use clap::{ArgGroup, Args};
 use cluster::Cluster;
-use flotilla_chaos::bench::sections::{Section, workload_names};
+use flotilla_chaos::bench::sections::{Section, application_names, workload_names};
 use flotilla_chaos::bench::{
     Case, Config, Gate, Kind, OpenRow, Report, STANDALONE_GROUPS, Samples, Session, Table,
     Variation, check_idle,
@@ -165,9 +165,9 @@ pub struct BenchArgs {
     #[arg(long, value_name = "MIB", default_value_t = 256, requires = "sections",
         value_parser = node_memory)]
     ycsb_memory: u64,
-    /// Workloads of the section `types`. Default: all.
+    /// Workloads of the sections `types` and `applications`. Default: all.
     #[arg(long, value_name = "NAMES", value_delimiter = ',', requires = "sections",
-        value_parser = PossibleValuesParser::new(workload_names()))]
+        value_parser = PossibleValuesParser::new(workload_names().chain(application_names())))]
     workloads: Vec<String>,
     /// Target of the section `types` for Kvrocks' CPU time divided by Flotilla's. Default: 1, or
     /// 0.85 if the build for measuring measures itself.
@@ -177,8 +177,8 @@ pub struct BenchArgs {
     #[arg(long, value_name = "GROUPS", default_value_t = 1, requires = "sections",
         value_parser = clap::value_parser!(u32).range(1..=64))]
     node_groups: u32,
-    /// The valkey-server executable for the section `peers`. Default: the one that
-    /// .ci/setup-valkey installs; without one, its rows are not measured.
+    /// The valkey-server executable for the sections `peers` and `applications`. Default: the one
+    /// that .ci/setup-valkey installs; without one, its rows are not measured.
     #[arg(long, value_name = "PATH", requires = "sections")]
     valkey: Option<PathBuf>,
     /// Exit with code 1 if a performance target is not met.

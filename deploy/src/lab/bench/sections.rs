@@ -29,6 +29,8 @@ const GROWTH_OPERATIONS: u32 = 1_000_000;
 /// Memory per node in the setup `large`, in MiB.
 const LARGE_MEMORY: u64 = 128;
 const DATACENTERS: [&str; 3] = ["east", "west", "north"];
+/// The options of a home whose writes wait for a peer.
+const WAITING: [&str; 3] = ["--auto", "--wait-regions", "1"];
 
 /// A benchmark whose figures have controls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -55,6 +57,8 @@ pub(super) enum Name {
     Types,
     /// RENAME, ZREMRANGEBYSCORE, LTRIM and XTRIM of --keys elements on one node, beside Kvrocks.
     LargeCommands,
+    /// Job queues, scripts, transactions, expiry and a shared connection, beside Kvrocks and Valkey.
+    Applications,
     /// Fill, overwrite and read 3 GB on one node, beside Kvrocks.
     Ingest,
     /// YCSB's mixes A and B on data four times a node's memory, beside Kvrocks.
@@ -110,9 +114,14 @@ pub(super) fn check(args: &BenchArgs) -> anyhow::Result<()> {
         let line = format!("`{}` runs in none of these setups: add pair to --setups", word(*name));
         return Err(Exit::usage(line));
     }
-    let has_types = args.sections.iter().any(|name| matches!(name, Name::Types | Name::All));
-    if !has_types && (!args.workloads.is_empty() || args.cpu_target.is_some()) {
+    let has = |name| args.sections.contains(&name) || args.sections.contains(&Name::All);
+    let is_application = |name: &String| sections::application_names().any(|one| one == name);
+    let needs_types = args.cpu_target.is_some() || !args.workloads.iter().all(is_application);
+    if needs_types && !has(Name::Types) {
         return Err(Exit::usage("--workloads and --cpu-target need `types` in --sections"));
+    }
+    if args.workloads.iter().any(is_application) && !has(Name::Applications) {
+        return Err(Exit::usage("these --workloads need `applications` in --sections"));
     }
     if args.backlog_mib <= args.backlog_syncer_mib {
         return Err(Exit::usage("--backlog-mib must exceed --backlog-syncer-mib"));
@@ -169,13 +178,18 @@ pub(super) async fn run(args: &BenchArgs, config: &Config, dir: &Path) -> Vec<Se
             done.push(Box::pin(run.single(name)).await.unwrap_or_else(failed));
         }
     }
-    if run.wants(Name::Types) {
+    if run.wants(Name::Types) && sections::workload_names().any(|name| run.is_chosen(name)) {
         let failed = |error| Section::failed(&word(Name::Types), "", &error);
         done.push(Box::pin(run.types()).await.unwrap_or_else(failed));
     }
     if run.wants(Name::LargeCommands) {
         let failed = |error| Section::failed(&word(Name::LargeCommands), "", &error);
         done.push(Box::pin(run.large_commands()).await.unwrap_or_else(failed));
+    }
+    let has_applications = sections::application_names().any(|name| run.is_chosen(name));
+    if run.wants(Name::Applications) && has_applications {
+        let failed = |error| Section::failed(&word(Name::Applications), "", &error);
+        done.push(Box::pin(run.applications()).await.unwrap_or_else(failed));
     }
     done
 }
@@ -217,6 +231,10 @@ impl<'a> Run<'a> {
         let is_in_all =
             !matches!(name, Name::Growth | Name::ControlPlane) && asked.contains(&Name::All);
         name.runs_in(self.setup) && (asked.contains(&name) || is_in_all)
+    }
+
+    fn is_chosen(&self, workload: &str) -> bool {
+        self.args.workloads.is_empty() || self.args.workloads.iter().any(|name| name == workload)
     }
 
     /// How long `lag` and `idle` measure.
@@ -462,16 +480,57 @@ impl<'a> Run<'a> {
         Section::measure(&method.config, [&word(Name::Types), "", &description], figures).await
     }
 
-    async fn wait_regions(&self) -> anyhow::Result<Section> {
-        let spec = DemoSpec { mode: Mode::Async, witness: true, ..self.spec() };
-        let clusters = self.start_with(spec, &DATACENTERS[..2], RTT).await?;
-        let (program, state) = (&self.method.config.flotilla, self.dir.join("wait-regions.json"));
-        let home = async |options: &[&str]| {
-            let words = [&["namespace", "home", "default", DATACENTERS[0]], options].concat();
-            clusters.run(program, &words, &state).await
+    async fn applications(&self) -> anyhow::Result<Section> {
+        let clients = std::env::var_os("FLOTILLA_CLIENTS").map(PathBuf::from);
+        let clients = clients.unwrap_or_else(|| super::cache_home().join("clients"));
+        let programs = sections::JobPrograms {
+            bullmq: include_str!("../../../tests/frameworks/bench_bullmq.js"),
+            sidekiq: include_str!("../../../tests/frameworks/bench_sidekiq.rb"),
+            node_modules: clients.join("frameworks/node/node_modules"),
         };
+        let method = &self.method;
+        let figures = async {
+            let is_chosen = |name: &str| self.is_chosen(name);
+            let mut figures = sections::applications(method, &programs, is_chosen).await?;
+            if self.is_chosen(sections::SHARED_CONNECTION) {
+                let clusters = self.start_with_witness().await?;
+                let figure = async {
+                    self.set_home(&clusters, &[]).await?;
+                    self.set_home(&clusters, &WAITING).await?;
+                    sections::shared_connection(method, &clusters.linked().await?).await
+                };
+                let figure = Box::pin(figure).await;
+                clusters.stop().await;
+                figures.push(figure?);
+            }
+            Ok(figures)
+        };
+        let description = format!(
+            "A standalone node with its defaults and one group, or four for transactions-spread \
+             and expiry; --keys {}. The shared connection goes to a home of 3 nodes, {RTT:?} from \
+             its peer.",
+            self.args.keys
+        );
+        let name = word(Name::Applications);
+        Section::measure(&method.config, [&name, "", &description], Box::pin(figures)).await
+    }
+
+    async fn start_with_witness(&self) -> anyhow::Result<Clusters> {
+        let spec = DemoSpec { mode: Mode::Async, witness: true, ..self.spec() };
+        self.start_with(spec, &DATACENTERS[..2], RTT).await
+    }
+
+    /// Makes the first cluster the home, with these options.
+    async fn set_home(&self, clusters: &Clusters, options: &[&str]) -> anyhow::Result<()> {
+        let words = [&["namespace", "home", "default", DATACENTERS[0]], options].concat();
+        clusters.run(&self.method.config.flotilla, &words, &self.dir.join("home.json")).await
+    }
+
+    async fn wait_regions(&self) -> anyhow::Result<Section> {
+        let clusters = self.start_with_witness().await?;
+        let home = async |options: &[&str]| self.set_home(&clusters, options).await;
         let set_waiting = async |waits| match waits {
-            true => home(&["--auto", "--wait-regions", "1"]).await,
+            true => home(&WAITING).await,
             false => home(&["--manual"]).await,
         };
         let figures = async {

@@ -145,3 +145,19 @@ fn benchmark_nodes_grow_and_restart_and_take_settings() {
         }
     }
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn benchmark_applications_complete_their_work_beside_both_controls() {
+    let _machine = alone();
+    let (report, sections) = bench("applications", "pair", &[]);
+    let [section] = &sections[..] else { panic!("{sections:?}") };
+    for workload in ["bullmq", "sidekiq", "limiter", "transactions", "del_recent"] {
+        assert!(median(section, &format!("{workload}_cpu_valkey"), "ratio") > 0.0);
+        assert!(median(section, &format!("{workload}_ceiling"), "measured") > 0.0);
+    }
+    assert!(median(section, "transactions_spread_rate_kvrocks", "ratio") > 0.0);
+    assert!(median(section, "expiry_removed_valkey", "measured") > 0.0);
+    assert!(median(section, "shared_connection", "measured") > 0.9, "each write crosses the link");
+    assert!(report.contains("ceiling per second (computed)"));
+}
