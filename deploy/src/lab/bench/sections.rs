@@ -57,7 +57,7 @@ pub(super) enum Name {
     Types,
     /// RENAME, ZREMRANGEBYSCORE, LTRIM and XTRIM of --keys elements on one node, beside Kvrocks.
     LargeCommands,
-    /// Job queues, scripts, transactions, expiry and a shared connection, beside Kvrocks and Valkey.
+    /// Job queues, scripts, transactions, expiry and a shared connection, with controls.
     Applications,
     /// Fill, overwrite and read 3 GB on one node, beside Kvrocks.
     Ingest,
