@@ -3,6 +3,7 @@
 
 pub mod acked_survives;
 pub mod bounded;
+pub(crate) mod connection_order;
 pub mod converge;
 #[doc(hidden)]
 pub mod exactly_once;

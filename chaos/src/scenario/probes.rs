@@ -9,7 +9,7 @@ use super::world::World;
 use crate::checkers::bounded::Peaks;
 use crate::checkers::{Violation, no_resurrection, origin_order};
 use crate::vitals::Watch;
-use crate::workload::{Doorway, Graves, GravesRan, Pairs, PairsRan};
+use crate::workload::{Doorway, Graves, GravesRan, Pairs, PairsRan, Pipelines, PipelinesRan};
 use std::collections::BTreeMap;
 
 /// The fewest reads of replicated pairs for a verdict: a few tenths of a second's worth.
@@ -22,6 +22,7 @@ pub(super) struct Probes {
     clusters: usize,
     pairs: Pairs,
     graves: Graves,
+    pipelines: Pipelines,
     watch: Watch,
 }
 
@@ -29,6 +30,7 @@ pub(super) struct Probes {
 pub(super) struct Stopped {
     pairs: PairsRan,
     graves: GravesRan,
+    pipelines: PipelinesRan,
     watch: Watch,
 }
 
@@ -48,22 +50,26 @@ impl Probes {
         mark: &str,
         seed: u64,
     ) -> Probes {
+        let with_transactions = if world.has_all_commands() { doors } else { &BTreeMap::new() };
         Probes {
             clusters: doors.len(),
             pairs: Pairs::start(doors, format!("pair:{mark}"), seed),
             graves: Graves::start(doors, format!("grave:{mark}"), seed),
+            pipelines: Pipelines::start(with_transactions, &format!("log:{mark}"), seed),
             watch: Watch::start(world.census()),
         }
     }
 
     /// Whether no violation has been seen so far.
     pub(super) fn is_sound(&self) -> bool {
-        !self.pairs.is_broken() && !self.graves.is_broken()
+        !self.pairs.is_broken()
+            && !self.graves.is_broken()
+            && self.pipelines.violations().is_empty()
     }
 
     /// The violations so far.
     pub(super) fn violations(&self) -> Vec<Violation> {
-        [self.pairs.violations(), self.graves.violations()].concat()
+        [self.pairs.violations(), self.graves.violations(), self.pipelines.violations()].concat()
     }
 
     /// A violation if there are still too few observations for a verdict.
@@ -93,15 +99,16 @@ impl Probes {
 
     /// Stops the load, but keeps sampling the processes.
     pub(super) async fn stop(self) -> Stopped {
-        let (pairs, graves) = tokio::join!(self.pairs.stop(), self.graves.stop());
-        Stopped { pairs, graves, watch: self.watch }
+        let (pairs, graves, pipelines) =
+            tokio::join!(self.pairs.stop(), self.graves.stop(), self.pipelines.stop());
+        Stopped { pairs, graves, pipelines, watch: self.watch }
     }
 }
 
 impl Stopped {
     /// The violations seen while the probes ran.
     pub(super) fn violations(&self) -> Vec<Violation> {
-        [&self.pairs.violations[..], &self.graves.violations].concat()
+        [&self.pairs.violations[..], &self.graves.violations, &self.pipelines.violations].concat()
     }
 
     /// Runs the final checks. The clusters must have settled.
@@ -115,6 +122,7 @@ impl Stopped {
             let found = [
                 self.pairs.check_finals(cluster, nodes, settings.patience).await,
                 self.graves.check_finals(cluster, nodes, settings.patience).await,
+                self.pipelines.check_finals(nodes, settings.patience).await,
             ];
             for found in found {
                 match found {
@@ -124,14 +132,19 @@ impl Stopped {
             }
         }
         let unexpected = self.pairs.unexpected.iter().chain(&self.graves.unexpected);
+        let unexpected = unexpected.chain(&self.pipelines.unexpected);
         checked
             .unread
             .extend(unexpected.map(|error| format!("a probe got an unexpected reply: {error}")));
         let peaks: Peaks = self.watch.peaks();
         checked.violations.extend(peaks.check(&settings.limits));
+        let PipelinesRan { acknowledged, refused, unknown, .. } = self.pipelines;
         checked.story = vec![
             format!("origin_order: {} writes, {} reads", self.pairs.writes, self.pairs.looks),
             format!("no_resurrection: {} deletions seen in every cluster", self.graves.buried),
+            format!(
+                "connection_order: {acknowledged} writes, {refused} refused, {unknown} unknown"
+            ),
             format!("bounded: {}", peaks.told()),
         ];
         checked

@@ -18,6 +18,7 @@ mod door;
 mod gate;
 mod graves;
 mod pairs;
+mod pipelines;
 mod pulse;
 mod status_probe;
 
@@ -31,6 +32,7 @@ pub(crate) use door::words;
 pub use gate::{Gate, Pass, Shut};
 pub use graves::{Graves, GravesRan};
 pub use pairs::{Pairs, PairsRan};
+pub(crate) use pipelines::{Pipelines, PipelinesRan, Round, entries};
 pub use pulse::{Beats, Pulses};
 pub use status_probe::{ProbedCluster, StatusProbe, StatusSource};
 

@@ -17,6 +17,7 @@
 //!   Then `verify` finds the regions equal, and each namespace has one writer.
 //! * `equals_model`, once the cut-off files are applied: see `equals_model`.
 //! * `forwarding_is_exact`, for the clients on the forwarding ports: see `forwarding`.
+//! * `connection_order`, with `--wait-regions 1`: see `pipelines`.
 //!
 //! To check the drill itself, set `FLOTILLA_FLAW` for a binary from `make build-checked`. It takes
 //! one protection out, and the seed must then fail: `LostStateTrusted` for seed 1,
@@ -35,6 +36,7 @@ mod forwarding;
 mod incidents;
 mod mixed;
 mod names;
+mod pipelines;
 mod plan;
 mod remedies;
 mod repairs;
@@ -90,6 +92,7 @@ pub struct Drill<'a> {
     faults: RefCell<faults::Faults>,
     history: RefCell<History>,
     attempts: RefCell<forwarding::Attempts>,
+    pipelined: RefCell<Vec<pipelines::Sent>>,
     model: equals_model::State,
     taken: RefCell<Vec<tools::Taken>>,
     events: RefCell<Vec<(Duration, String)>>,
@@ -116,6 +119,7 @@ impl<'a> Drill<'a> {
             faults,
             history,
             attempts: RefCell::default(),
+            pipelined: RefCell::default(),
             model: equals_model::State::default(),
             taken,
             events,
@@ -202,6 +206,7 @@ impl<'a> Drill<'a> {
     async fn operate_under_load(&self) -> bool {
         let clients = self.copies().map(|(region, namespace)| self.keep_writing(region, namespace));
         let forwarders = self.forwarding_clients().map(|client| self.keep_forwarding(client));
+        let pipeliners = self.copies().map(|(region, it)| self.keep_pipelining(region, it));
         let operator = async {
             sleep(WARM_UP).await;
             self.check(SERVES, self.take_steps(&self.plan.steps, false).await)
@@ -214,6 +219,9 @@ impl<'a> Drill<'a> {
                 unreachable!("clients write until they are dropped")
             }
             _ = join_all(forwarders), if self.has_forwarding() => {
+                unreachable!("clients write until they are dropped")
+            }
+            _ = join_all(pipeliners), if self.plan.automatic == Some(true) => {
                 unreachable!("clients write until they are dropped")
             }
             () = Box::pin(self.keep_running_tools()), if self.plan.runs_tools() => {
@@ -364,6 +372,7 @@ impl<'a> Drill<'a> {
         self.violations.borrow_mut().extend(history.cut_off_needlessly(&kept));
         if self.plan.automatic == Some(true) {
             self.violations.borrow_mut().extend(history.lost_despite_waiting(&kept));
+            Box::pin(self.check_pipelines()).await?;
         }
         if self.plan.runs_tools() {
             self.check_tool_results(&kept).await;
