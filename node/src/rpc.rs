@@ -119,7 +119,7 @@ impl NodeService {
             return;
         }
         let count = commands.len();
-        let reads: Vec<usize> = (0..count).filter(|at| !commands[*at].spec.is_write()).collect();
+        let reads = replies::reads_among(&commands);
         let (answer, outcomes) = oneshot::channel();
         if group.submit(Work::Exec { commands, answer }).is_err() {
             let refused = vec![Outcome::NotApplied { leader: None }; count];

@@ -103,6 +103,7 @@ features! {
     LostHistories:      SIX,   Cluster, "rejoins after a rebuild";
     ReplacedCopies:     SIX,   Cluster, "giving an unused copy other partitions";
     StoredComparisons:  SIX,   Cluster, "resuming a forced rejoin";
+    Series:             SIX,   Cluster, "pipelined transactions and overlapping batches through other nodes";
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";

@@ -15,7 +15,9 @@ use crate::router::replan::retired;
 use crate::router::retry::{Decision, Retry};
 use crate::router::scatter::Part;
 use crate::router::{RETRY_PAUSE_MAX, Router, RoutingTable, Target};
-use crate::server::{BatchLimits, ClientPort, Deadline, SessionView, unknown_outcome};
+use crate::server::{
+    BatchLimits, ClientPort, Deadline, SessionView, unconfirmed_write, unknown_outcome,
+};
 use bytes::Bytes;
 use flotilla_eval::large_writes::KeyLocked;
 use flotilla_group::messages::claim::Claimed;
@@ -89,9 +91,9 @@ impl Router {
             }
             let left = retry.left();
             let tried = match limits.deadline() {
-                None => Some(self.try_in_group(session, map, group, left, next).await),
+                None => Some(self.try_in_group(session, map, group, (left, limits), next).await),
                 Some(deadline) => {
-                    let attempt = self.try_in_group(session, map, group, left, next);
+                    let attempt = self.try_in_group(session, map, group, (left, limits), next);
                     Box::pin(deadline.limit(attempt)).await
                 }
             };
@@ -226,7 +228,7 @@ impl Router {
         session: SessionView,
         map: &ClusterMap,
         group: GroupId,
-        commands: &[Command],
+        (commands, limits): (&[Command], &BatchLimits),
         which: Attempt,
     ) -> AttemptResult {
         let reads = commands.iter().all(|command| !command.spec.is_write());
@@ -262,6 +264,12 @@ impl Router {
                 if self.routes.redirects(map, session, group) && !are_keyless_scripts(commands) =>
             {
                 self.moved_to(map, &node)
+            }
+            _ if !reads
+                && let Some(releases) = self.releases_for(map, session, &leader, limits) =>
+            {
+                let attempt = self.exec_provisionally(map, (group, &leader), commands, releases);
+                AttemptResult::Outcomes(Box::pin(attempt).await)
             }
             _ if is_batched => AttemptResult::Outcomes(self.batcher.join(group, commands).await),
             Target::Local(leader) if reads => self.read_at_leader(&leader, commands).await,
@@ -446,12 +454,7 @@ impl RoutingTable {
         if !self.forwarding.waiting_homes.lock().contains_key(&namespace) {
             return unknown();
         }
-        crate::server::failures::count();
-        unknown_outcome(
-            "UNKNOWN outcome: no other region confirmed this write in time, or the leader stopped \
-             responding; this command may have been applied or may yet be: read before you retry \
-             it, and trust that read only if WAITDC 1 1000 then returns 1 or more",
-        )
+        unconfirmed_write()
     }
 }
 

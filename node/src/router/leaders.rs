@@ -7,13 +7,16 @@ use flotilla_group::messages::claim::{ClaimRequest, Claimed};
 use flotilla_group::messages::exec::{
     ExecRequest, Outcome, decode_barrier, decode_outcomes, encode_barrier_request,
 };
+use flotilla_group::messages::ticket::Ticket;
+use flotilla_group::replica::provisional::Release;
 use flotilla_group::replica::{WORKING_WAIT_MAX, WRITE_WAIT_MAX};
 use flotilla_net::transport::{Class, Client, RpcError, kinds};
 use flotilla_protocol::command::{Command, Family, Id};
+use flotilla_protocol::resp::Reply;
 use flotilla_script::TimeLimit;
 use flotilla_topology::ids::{GroupId, Role};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
 /// Timeout of a forwarded request, unless its leader confirms that it still leads. It exceeds the
@@ -45,11 +48,14 @@ pub(super) fn forward_deadline(request_bytes: usize) -> Duration {
     }
 }
 
-/// What scripts add to [`forward_deadline`]. Their limit counts CPU time, of which a busy leader
-/// gets little. Other commands may wait behind a script, which matters once its limit is raised.
+/// What scripts and transactions add to [`forward_deadline`]. Their limit counts CPU time, of which
+/// a busy leader gets little. Other commands may wait behind them, which matters once it is raised.
 pub(super) fn script_allowance(routes: &RoutingTable, commands: &[Command]) -> Duration {
     let limit = routes.script_time_limit.duration();
-    match commands.iter().any(|one| one.spec.family == Family::Scripting) {
+    match commands
+        .iter()
+        .any(|one| one.spec.family == Family::Scripting || one.spec.id == Id::Multi)
+    {
         true => long_work_allowance(routes),
         false => limit.saturating_sub(TimeLimit::DEFAULT),
     }
@@ -105,6 +111,18 @@ async fn until_unconfirmed<F: Future<Output = bool>>(
     }
 }
 
+/// Asks the node that has issued a ticket for its release.
+pub(super) fn release_of(client: Client, ticket: Ticket) -> Release {
+    // The time counts from now, so that the timeouts of a connection's releases do not add up.
+    let until = Instant::now() + FORWARD_DEADLINE;
+    Box::pin(async move {
+        let left = until.saturating_duration_since(Instant::now());
+        let answer = client.call(Class::Forward, kinds::RELEASE, ticket.encode(), left).await;
+        let outcomes = answer.ok().and_then(|answer| decode_outcomes(&answer).ok());
+        matches!(outcomes.as_deref(), Some([Outcome::Done(Reply::Ok)]))
+    })
+}
+
 /// Sends commands to group leaders.
 #[derive(Clone)]
 pub struct Leaders {
@@ -138,6 +156,30 @@ impl Leaders {
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => refused,
             Err(_) => Outcome::Unknown,
         }
+    }
+
+    /// As [`Leaders::forward`] for commands with a write among them, without waiting for a peer
+    /// cluster. Needs format level 6.
+    pub(super) async fn forward_provisionally(
+        &self,
+        group: GroupId,
+        node: &str,
+        commands: &[Command],
+    ) -> (Vec<Outcome>, Option<Release>) {
+        let Some(client) = self.routes.client(Role::Node, node) else {
+            return (not_applied(commands), None);
+        };
+        let payload = ExecRequest::encode_of(group, commands);
+        self.forwarded.increment(commands.len() as u64);
+        let deadline = forward_deadline(payload.len()) + script_allowance(&self.routes, commands);
+        let call = (kinds::EXEC_PROVISIONALLY, payload);
+        let answer = match call_leader(&self.routes, (&client, group), call, deadline).await {
+            Ok(answer) => decode_outcomes(&answer).unwrap_or_default(),
+            Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => not_applied(commands),
+            Err(_) => Vec::new(),
+        };
+        let (outcomes, ticket) = Ticket::detach_from_all(answer, commands.len());
+        (outcomes, ticket.map(|ticket| release_of(client, ticket)))
     }
 
     /// Executes commands on another node, and returns one outcome for each.
@@ -190,7 +232,6 @@ mod tests {
     use super::*;
     use std::cell::Cell;
     use std::future::{pending, ready};
-    use std::time::Instant;
 
     const WINDOW: Duration = Duration::from_millis(10);
 

@@ -14,6 +14,7 @@
 //! * A multi-key command that spans groups is split if its table entry allows it: each part is
 //!   atomic, the whole is not. Any other is rejected with an error that gives the remedy.
 //! * A transaction executes in a single group, or is rejected with an error that gives the remedy.
+//!   Consecutive transactions of a group share a request; see `series`.
 //! * A blocking command is re-executed as often as needed; see `wait`.
 //! * The writes of a forwarding port follow the home of their namespace; see `forwarding`.
 //! * Commands that a split of their namespace interrupts are planned again; see `replan`.
@@ -40,11 +41,13 @@ mod mixed_slots;
 mod peer_nodes;
 mod policies;
 pub(crate) mod probe;
+mod provisional;
 mod replan;
 mod replica_reads;
 mod retry;
 mod routes;
 mod scatter;
+mod series;
 pub(crate) mod split_gates;
 #[cfg(test)]
 mod tests;
@@ -65,6 +68,7 @@ pub(crate) use replica_reads::ReplicaReads;
 #[doc(hidden)]
 pub use routes::RoutingTable as Places;
 pub use routes::{RoutingTable, Target};
+pub(crate) use series::SERIES_BYTES_MAX;
 pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::config::Config;
@@ -80,6 +84,7 @@ use crate::server::{
 use crate::server::{SCRIPT_TIME_LIMIT_NAMES, Space, space_of};
 use bytes::Bytes;
 use flotilla_eval::admission;
+use flotilla_group::messages::forwarding::Step;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -303,6 +308,9 @@ impl Router {
         plan: &mut Plan,
         limits: &BatchLimits,
     ) {
+        if let Some(releases) = limits.releases.as_ref().filter(|_| plan.has_several_stages()) {
+            releases.close(); // a takeover must not keep a stage without the ones before it
+        }
         loop {
             let stage = plan.next_stage();
             if stage.is_empty() {
@@ -434,6 +442,20 @@ impl Backend for Router {
         let replying = if is_provisional { Replying::Provisional } else { Replying::Final };
         let executed = self.execute_transaction(session, transaction, replying, limits);
         Box::pin(async move { executed.await.unwrap_or_else(|refused| (refused, None)) })
+    }
+
+    fn execute_series(
+        self: Arc<Self>,
+        session: SessionView,
+        steps: &mut dyn Iterator<Item = Step>,
+        limits: BatchLimits,
+    ) -> BoxFuture<'static, Vec<Reply>> {
+        match self.plan_series(session, steps) {
+            Some(series) => {
+                Box::pin(async move { self.run_series(session, series, &limits).await })
+            }
+            None => Box::pin(std::future::ready(Vec::new())),
+        }
     }
 
     fn replicas_with_writes(

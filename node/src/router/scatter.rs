@@ -199,6 +199,10 @@ impl Plan {
         stage
     }
 
+    pub(super) fn has_several_stages(&self) -> bool {
+        self.last_stage > 0
+    }
+
     /// Takes the next stage, whose groups execute in parallel. Empty if none is left.
     pub fn next_stage(&mut self) -> BTreeMap<(usize, GroupId), Work> {
         let first = self.work.first_key_value().map_or(0, |((stage, _), _)| *stage);

@@ -4,7 +4,7 @@
 use crate::router::commands::transfer::drop_own_database;
 use crate::router::exec::{key_locked, moved_to, try_again};
 use crate::router::leaders::{
-    FORWARD_DEADLINE, call_leader, forward_deadline, long_work_allowance, script_allowance,
+    call_leader, forward_deadline, long_work_allowance, release_of, script_allowance,
 };
 use crate::router::replan::retired;
 use crate::router::retry::may_wait_on;
@@ -19,7 +19,7 @@ use flotilla_group::messages::recorded::{RecordedAsk, Recording};
 use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::{Ask, AskRequest, Transaction, Watch, watched};
 use flotilla_group::replica::provisional::Release;
-use flotilla_net::transport::{Class, PAYLOAD_BYTES_MAX, RpcError, kinds};
+use flotilla_net::transport::{PAYLOAD_BYTES_MAX, RpcError, kinds};
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::{ClusterMap, SplitRole};
@@ -106,16 +106,7 @@ impl Router {
         limits: BatchLimits,
     ) -> Result<(Reply, Option<Release>), Reply> {
         let map = self.routes.map().ok_or_else(no_map)?;
-        transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
-        transaction.check_level(self.routes.level())?;
-        for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
-            if command.copies_to_database() {
-                drop_own_database(&map, session, command);
-            }
-        }
-        for condition in &transaction.conditions {
-            self.admit_key(&condition.key)?;
-        }
+        self.admit_transaction(&map, session, &mut transaction)?;
         let at = place_transaction(&map, session, &transaction)
             .inspect_err(|_| self.count_refused(&map, session))?;
         match &transaction.then[..] {
@@ -130,6 +121,23 @@ impl Router {
         let (_, reply, release) =
             self.ask_owner((replying, &limits), session, map, at, &ask).await?;
         Ok((reply, release))
+    }
+
+    /// Refuses a transaction that the namespace does not allow, and readies any other for its group.
+    pub(super) fn admit_transaction(
+        &self,
+        map: &ClusterMap,
+        session: SessionView,
+        transaction: &mut Transaction,
+    ) -> Result<(), Reply> {
+        transaction.commands().try_for_each(|command| self.admit(session.namespace, command))?;
+        transaction.check_level(self.routes.level())?;
+        for command in transaction.then.iter_mut().chain(&mut transaction.otherwise) {
+            if command.copies_to_database() {
+                drop_own_database(map, session, command);
+            }
+        }
+        transaction.conditions.iter().try_for_each(|condition| self.admit_key(&condition.key))
     }
 
     /// Sends a request to the group of its keys, and returns that group with its reply.
@@ -299,16 +307,7 @@ impl Router {
             Err(RpcError::Unreachable(_) | RpcError::Refused(_)) => (not_applied, None),
             Err(_) => (Outcome::Unknown, None),
         };
-        let Some(ticket) = ticket else { return (outcome, None) };
-        // The time counts from now, so that the timeouts of a pipeline's releases do not add up.
-        let until = Instant::now() + FORWARD_DEADLINE;
-        let release: Release = Box::pin(async move {
-            let left = until.saturating_duration_since(Instant::now());
-            let answer = client.call(Class::Forward, kinds::RELEASE, ticket.encode(), left).await;
-            let outcomes = answer.ok().and_then(|answer| decode_outcomes(&answer).ok());
-            matches!(outcomes.as_deref(), Some([Outcome::Done(Reply::Ok)]))
-        });
-        (outcome, Some(release))
+        (outcome, ticket.map(|ticket| release_of(client, ticket)))
     }
 }
 
@@ -328,7 +327,7 @@ fn place_request(
 }
 
 /// The same for a transaction. A key counts as changed if its namespace was split since WATCH.
-fn place_transaction(
+pub(super) fn place_transaction(
     map: &ClusterMap,
     session: SessionView,
     transaction: &Transaction,

@@ -1,20 +1,21 @@
-//! Gives provisional replies to forwarded transactions, and keeps their releases until the
+//! Gives provisional replies to forwarded writes, and keeps their releases until the
 //! forwarding node asks for them.
 
 use super::{NodeService, Pending, bad_payload, replies};
 use crate::router::FORWARD_DEADLINE;
 use bytes::Bytes;
-use flotilla_group::messages::exec::{Outcome, encode_outcomes};
+use flotilla_group::messages::exec::{ExecRequest, Outcome, encode_outcomes};
 use flotilla_group::messages::recorded::{RecordedAsk, Recording};
 use flotilla_group::messages::ticket::Ticket;
 use flotilla_group::messages::transaction::AskRequest;
-use flotilla_group::replica::provisional::Release;
+use flotilla_group::replica::QueueFull;
+use flotilla_group::replica::provisional::{QueuedAsk, Release};
 use flotilla_net::transport::RpcRefused;
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// With this many tickets outstanding, further transactions are answered only once released.
+/// With this many tickets outstanding, further writes are answered only once released.
 const TICKETS_MAX: usize = 65_536;
 /// After this time the forwarding node has stopped waiting for both the reply and its release.
 const TICKET_AGE_MAX: Duration = FORWARD_DEADLINE.saturating_mul(2);
@@ -51,8 +52,8 @@ impl Tickets {
     }
 }
 
-async fn once_released(release: Release, outcome: Outcome) -> Outcome {
-    if release.await { outcome } else { Outcome::Unknown }
+async fn once_released(release: Release, outcomes: Vec<Outcome>) -> Vec<Outcome> {
+    if release.await { outcomes } else { vec![Outcome::Unknown; outcomes.len()] }
 }
 
 impl NodeService {
@@ -73,20 +74,39 @@ impl NodeService {
         recording: Option<Recording>,
     ) -> Result<Pending, RpcRefused> {
         let queued = self.group(request.group)?.submit_recorded(request.ask, recording);
+        Ok(self.answer_provisionally(queued, 1, Vec::new()))
+    }
+
+    /// Queues commands with a write among them at once, in the order of arrival.
+    pub(super) fn exec_provisionally(&self, payload: &Bytes) -> Result<Pending, RpcRefused> {
+        let ExecRequest { group, commands } =
+            ExecRequest::decode(payload).map_err(|e| bad_payload(&e))?;
+        let (count, reads) = (commands.len(), replies::reads_among(&commands));
+        let queued = self.group(group)?.submit_exec_provisionally(commands);
+        Ok(self.answer_provisionally(queued, count, reads))
+    }
+
+    /// Answers a request that has `count` outcomes, of which `reads` are those of reads.
+    fn answer_provisionally(
+        &self,
+        queued: Result<QueuedAsk, QueueFull>,
+        count: usize,
+        reads: Vec<usize>,
+    ) -> Pending {
         let (routes, tickets) = (self.routes.clone(), self.tickets.clone());
-        Ok(Box::pin(async move {
-            let (outcome, release) = match queued {
-                Ok(asked) => asked.outcome().await,
-                Err(_) => (Outcome::NotApplied { leader: None }, None),
+        Box::pin(async move {
+            let (outcomes, release) = match queued {
+                Ok(asked) => asked.outcomes().await,
+                Err(_) => (vec![Outcome::NotApplied { leader: None }; count], None),
             };
             let issued = release.map(|release| tickets.lock().issue(release, Instant::now()));
             let outcomes = match issued {
-                None => vec![outcome],
-                Some(Ok(ticket)) => ticket.attach(outcome),
-                Some(Err(release)) => vec![once_released(release, outcome).await],
+                None => outcomes,
+                Some(Ok(ticket)) => ticket.attach_to_all(outcomes),
+                Some(Err(release)) => once_released(release, outcomes).await,
             };
-            Ok(replies::answer_writes(&routes, outcomes, &[]))
-        }))
+            Ok(replies::answer_writes(&routes, outcomes, &reads))
+        })
     }
 
     /// Answers whether the provisional reply of a ticket may be sent.
@@ -94,11 +114,11 @@ impl NodeService {
         let ticket = Ticket::decode(payload).map_err(|e| bad_payload(&e))?;
         let release = self.tickets.lock().redeem(ticket);
         Ok(Box::pin(async move {
-            let outcome = match release {
-                Some(release) => once_released(release, Outcome::Done(Reply::Ok)).await,
-                None => Outcome::Unknown,
+            let outcomes = match release {
+                Some(release) => once_released(release, vec![Outcome::Done(Reply::Ok)]).await,
+                None => vec![Outcome::Unknown],
             };
-            Ok(encode_outcomes(&[outcome]))
+            Ok(encode_outcomes(&outcomes))
         }))
     }
 }

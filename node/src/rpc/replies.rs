@@ -10,7 +10,7 @@ use crate::router::RoutingTable;
 use crate::server::{BatchLimits, ReplyMemory};
 use bytes::Bytes;
 use flotilla_group::messages::exec::{Outcome, encode_outcomes};
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -136,6 +136,12 @@ fn encode_in_window(
 
 fn not_applied(commands: usize) -> Bytes {
     encode_outcomes(&vec![Outcome::NotApplied { leader: None }; commands])
+}
+
+/// The positions of the commands that only read. A `MULTI` stands for a transaction that writes.
+pub(super) fn reads_among(commands: &[Command]) -> Vec<usize> {
+    let writes = |command: &Command| command.spec.is_write() || command.spec.id == Id::Multi;
+    (0..commands.len()).filter(|at| !writes(&commands[*at])).collect()
 }
 
 /// Encodes the outcomes of commands that cannot be repeated. `reads` lists those that only read.

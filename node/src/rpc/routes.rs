@@ -55,6 +55,9 @@ fn route(kind: u16) -> Option<(Senders, Handler)> {
         kinds::ASK_PROVISIONALLY => {
             (Only(&[Node]), Spawned(|node, it| node.ask_provisionally(it.payload)))
         }
+        kinds::EXEC_PROVISIONALLY => {
+            (Only(&[Node]), Spawned(|node, it| node.exec_provisionally(it.payload)))
+        }
         kinds::ASK_RECORDED => (Only(&[Node]), Spawned(|node, it| node.ask_recorded(it.payload))),
         kinds::RECORDED_REPLY => {
             (Only(&[Node]), Spawned(|node, it| node.recorded_reply(it.payload)))
@@ -178,7 +181,7 @@ mod tests {
             Vec::from_iter((0..=u16::MAX).filter(|kind| refusal(role, *kind, home).is_none()))
         };
         let node = (1..=8).chain(20..=29).chain([
-            40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165, 167, 168, 169,
+            40, 41, 50, 55, 60, 65, 66, 67, 68, 135, 136, 162, 163, 164, 165, 167, 168, 169, 170,
         ]);
         let syncer = (30..=37).chain([39, 41, 44, 45, 46, 135, 136]);
         assert_eq!(allowed(Role::Node, false), Vec::from_iter(node));

@@ -6,6 +6,7 @@ use super::discovery::{Directory, Writability};
 use super::memory::Budget;
 use super::push::Space;
 use bytes::Bytes;
+use flotilla_group::messages::forwarding::Step;
 use flotilla_group::messages::marks::Peers;
 use flotilla_group::messages::token::Token;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -153,6 +154,17 @@ pub trait Backend: Send + Sync + 'static {
         }
         let reply = self.transact(session, transaction);
         Box::pin(async move { (reply.await, None) })
+    }
+
+    /// Executes the first commands and transactions in order, as far as they can share a request,
+    /// and returns their replies. The other steps are certainly not applied.
+    fn execute_series(
+        self: Arc<Self>,
+        _session: SessionView,
+        _steps: &mut dyn Iterator<Item = Step>,
+        _limits: BatchLimits,
+    ) -> BoxFuture<'static, Vec<Reply>> {
+        Box::pin(std::future::ready(Vec::new()))
     }
 
     /// How many replicas besides the leader have, in their synced logs, every write that was

@@ -7,6 +7,7 @@
 //! Invariant: reply i answers request i, whichever component produced it.
 
 mod admin;
+mod deferred;
 mod deletions;
 mod forwarding;
 mod provisional;
@@ -25,9 +26,11 @@ use super::blocked::{BlockedClient, Ended};
 use super::deadline::{Deadline, within_deadline};
 use super::forwarding::{Past, needs_home};
 use super::local;
+use super::releases::Releases;
 use super::scripting;
 use super::session::{Session, Silence};
 use super::socket::{ClientSocket, End};
+use super::transaction::Closed;
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
 use flotilla_protocol::command::{Command, CommandError, Family, Id, Place};
@@ -36,6 +39,7 @@ use provisional::ProvisionalReplies;
 use replies::Slot;
 use std::collections::VecDeque;
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -60,6 +64,8 @@ pub(super) struct Done {
     pub(super) answers: Vec<Answer>,
     /// The size of `answers`.
     pub(super) reply_bytes: usize,
+    /// The replies wait in the socket instead.
+    pub(super) is_held: bool,
     /// Why the connection must close after these replies, if it was lost or closed during a wait.
     pub(super) end: Option<End>,
 }
@@ -86,7 +92,11 @@ pub(super) struct Batch<'s, S> {
     /// The batch has one request.
     is_single: bool,
     provisional: ProvisionalReplies,
-    outgoing: forwarding::Outgoing,
+    /// The transaction of each EXEC in the sub-batch.
+    deferred: VecDeque<Closed>,
+    /// See [`HomeRequest::deleter`](super::forwarding::HomeRequest::deleter).
+    deleter: Option<String>,
+    has_written: bool,
 }
 
 /// A connection's sub-batch size. It shrinks when replies are large.
@@ -133,7 +143,9 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             has_more: false,
             is_single: false,
             provisional: ProvisionalReplies::default(),
-            outgoing: forwarding::Outgoing::default(),
+            deferred: VecDeque::new(),
+            deleter: None,
+            has_written: false,
         }
     }
 
@@ -165,10 +177,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.session.pushes.is_some() {
             Box::pin(self.end_with_pushes()).await;
         }
+        let is_held = self.hold_answers();
         self.await_releases().await;
         self.socket.batch_bytes = 0;
+        if self.has_written && !self.session.overlaps && !self.session.is_forwarding() {
+            self.session.overlaps = self.socket.has_input().await;
+        }
         self.hold();
-        Done { answers: self.answers, reply_bytes: self.reply_bytes, end: self.end }
+        Done { answers: self.answers, reply_bytes: self.reply_bytes, is_held, end: self.end }
     }
 
     async fn request(&mut self, request: Vec<Bytes>) {
@@ -183,6 +199,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             Ok(command) => command,
             Err(reply) => return self.refuse(exec, reply),
         };
+        if self.socket.has_held()
+            && (!provisional::may_overlap(&command) || self.session.shared.pause.may_be_on())
+        {
+            self.socket.await_held().await;
+        }
         if self.session.pushes.is_some() {
             return Box::pin(self.request_with_pushes(command)).await;
         }
@@ -324,7 +345,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         let resolving = StreamWait::resolving(&command);
         let resolves = resolving.is_some();
         let first = resolving.unwrap_or_else(|| command.clone());
-        let mut reply = self.execute_sub_batch(vec![first]).await.replies.pop();
+        let mut reply = self.execute_sub_batch(vec![first], None).await.replies.pop();
         if resolves {
             reply = reply.map(|reply| StreamWait::resolve(&mut command, reply));
         }
@@ -394,7 +415,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
     }
 
     /// Records a write in flight, so that a stopping node waits until the client has its reply.
-    fn note_write(&self) {
+    fn note_write(&mut self) {
+        self.has_written = true;
         self.session.written.note();
         self.session.record.update(|state| state.reply_pending = true);
     }
@@ -409,12 +431,13 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if self.session.is_forwarding() {
                 size = forwarding::part_size(&sub_batch, size);
             }
-            let part: Vec<Command> = match size < sub_batch.len() {
-                true => sub_batch.drain(..size).collect(),
-                false => std::mem::take(&mut sub_batch).into(),
-            };
             let Executed { mut replies, postponed, commands: executed } =
-                self.execute_sub_batch(part).await;
+                if self.deferred.is_empty() || self.session.is_forwarding() {
+                    let part = take_part(&mut sub_batch, size);
+                    self.execute_sub_batch(part, Some(!sub_batch.is_empty())).await
+                } else {
+                    Box::pin(self.execute_with_deferred(&mut sub_batch, size)).await
+                };
             if !postponed.is_empty() {
                 self.session.sub_batch_size = SubBatchSize(replies.len().max(1));
                 let mut postponed = postponed.into_iter();
@@ -432,7 +455,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             if !self.may_gather(GATHERED_BYTES) && !last {
                 self.write_answered().await;
                 // A client can put off the rest of its pipeline by not reading.
-                if self.end.is_none() && self.session.is_revoked(&sub_batch) {
+                let rest = sub_batch.iter().chain(self.deferred.iter().flat_map(Closed::for_group));
+                if self.end.is_none() && self.session.is_revoked(rest) {
                     self.end = Some(End::Because("killed"));
                 }
             }
@@ -454,7 +478,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
                 break;
             }
             let Executed { mut replies, mut postponed, .. } =
-                self.execute_sub_batch(vec![command]).await;
+                self.execute_sub_batch(vec![command], None).await;
             match (replies.pop(), postponed.pop()) {
                 (Some(reply), _) => return reply,
                 (None, Some(again)) if !self.stop.is_cancelled() => command = again,
@@ -464,28 +488,35 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         out_of_memory()
     }
 
-    async fn execute_sub_batch(&mut self, sub_batch: Vec<Command>) -> Executed {
-        let answered = |replies| Executed { replies, postponed: Vec::new(), commands: Vec::new() };
+    /// `is_followed` says whether more of the sub-batch follows. With `None` the replies are final,
+    /// and otherwise the caller must pass them to [`ProvisionalReplies::note_reply`].
+    async fn execute_sub_batch(
+        &mut self,
+        sub_batch: Vec<Command>,
+        is_followed: Option<bool>,
+    ) -> Executed {
         if sub_batch.is_empty() {
-            return answered(Vec::new());
+            return Executed { replies: Vec::new(), postponed: Vec::new(), commands: Vec::new() };
         }
         let view = match self.session.view() {
             Ok(view) => view,
-            Err(reply) => {
-                self.outgoing.discard_transactions();
-                return answered(vec![reply; sub_batch.len()]);
-            }
+            Err(reply) => return self.refuse_part(&sub_batch, reply),
         };
         if self.session.is_forwarding() && needs_home(&sub_batch[0]) {
             Box::pin(self.forward_writes(view, sub_batch)).await
         } else if self.session.is_forwarding() && !self.reads_locally(view) {
             Box::pin(self.read_from_source(view, sub_batch)).await
         } else {
-            self.execute_here(view, sub_batch).await
+            self.execute_here(view, sub_batch, is_followed).await
         }
     }
 
-    async fn execute_here(&mut self, view: SessionView, sub_batch: Vec<Command>) -> Executed {
+    async fn execute_here(
+        &mut self,
+        view: SessionView,
+        sub_batch: Vec<Command>,
+        is_followed: Option<bool>,
+    ) -> Executed {
         let commands = sub_batch.len();
         let view = view_for(view, &sub_batch[0]);
         let writes = sub_batch.iter().any(|command| command.spec.is_write());
@@ -493,24 +524,41 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             self.note_write();
             self.session.written.note_changes(&sub_batch);
         }
+        if writes && self.session.unreleased.expects_any() {
+            for waking in sub_batch.iter().filter(|command| command.spec.may_wake()) {
+                self.await_expected(view.namespace, waking.first_key()).await;
+            }
+        }
+        let is_provisional = writes
+            && is_followed.is_some_and(|is_followed| self.wants_provisional(is_followed))
+            && !self.session.is_forwarding()
+            && !sub_batch[0].spans_groups();
+        let releases = is_provisional.then(Arc::<Releases>::default);
         let memory = Some(self.socket.replies.clone());
         let mut limits =
             BatchLimits::new(&sub_batch, view.reply_bytes_max, memory, self.deadline());
         limits.presence = writes.then(|| self.session.presence.clone());
+        limits.releases.clone_from(&releases);
         let executing = self.session.shared.backend.clone().execute_within(view, sub_batch, limits);
         let executed = self.watching(executing, self.is_single).await;
         let handled = executed.replies.len() + executed.postponed.len();
         assert_eq!(handled, commands, "the backend answers or postpones each command once");
+        if let Some(releases) = releases {
+            self.await_collected(releases, &executed.commands);
+        }
         executed
     }
 
-    /// Waits for commands, and watches the socket once the backend wants to know when the client
-    /// closes it. `is_last` says that they are one request, and the last of the batch.
+    /// Waits for commands, writes held replies, and watches the socket once the backend wants to
+    /// know when the client closes it. `is_last` says that they are the batch's one last request.
     async fn watching<T>(&mut self, executing: impl Future<Output = T>, is_last: bool) -> T {
         let (presence, mut executing) = (&self.session.presence, std::pin::pin!(executing));
-        let unwatched = poll_fn(|cx| match executing.as_mut().poll(cx) {
-            Poll::Pending if presence.is_asked() => Poll::Ready(None),
-            polled => polled.map(Some),
+        let unwatched = poll_fn(|cx| {
+            let _ = self.socket.poll_held(cx);
+            match executing.as_mut().poll(cx) {
+                Poll::Pending if presence.is_asked() => Poll::Ready(None),
+                polled => polled.map(Some),
+            }
         });
         match unwatched.await {
             Some(executed) => executed,
@@ -536,6 +584,14 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         };
         presence.unwatch();
         executed
+    }
+}
+
+/// Takes up to `size` commands from the front.
+fn take_part(sub_batch: &mut VecDeque<Command>, size: usize) -> Vec<Command> {
+    match size < sub_batch.len() {
+        true => sub_batch.drain(..size).collect(),
+        false => std::mem::take(sub_batch).into(),
     }
 }
 

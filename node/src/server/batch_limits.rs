@@ -11,6 +11,7 @@
 use super::deadline::Deadline;
 use super::memory::{ReplyMemory, Share};
 use super::presence::Presence;
+use super::releases::Releases;
 use flotilla_group::messages::exec::REPLY_BYTES_MAX;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -40,6 +41,8 @@ pub struct BatchLimits {
     deadline: Option<Deadline>,
     /// Set if the batch writes, and its client has a connection.
     pub(crate) presence: Option<Arc<Presence>>,
+    /// Set if the caller accepts provisional replies.
+    pub(crate) releases: Option<Arc<Releases>>,
     /// The caller resends refused commands, so no later stage of the batch may overtake them.
     pub(crate) stops_at_refusal: bool,
     /// Other clients wait for this batch, so it is refused where it would wait for a large command.
@@ -78,6 +81,7 @@ impl BatchLimits {
             memory,
             deadline,
             presence: None,
+            releases: None,
             stops_at_refusal: false,
             is_shared: false,
             bytes: 0.into(),
@@ -101,6 +105,11 @@ impl BatchLimits {
         presence: Option<Arc<Presence>>,
     ) -> BatchLimits {
         BatchLimits { deadline, presence, ..BatchLimits::of_writes(usize::MAX, None) }
+    }
+
+    /// The same limits with this deadline.
+    pub(crate) fn until(self, deadline: Option<Deadline>) -> BatchLimits {
+        BatchLimits { deadline, ..self }
     }
 
     /// The reply deadline, if there is one. It ends if the client closes while its batch waits.

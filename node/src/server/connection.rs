@@ -63,18 +63,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if steps == 0 {
                 tokio::task::yield_now().await;
             }
-            match self.step(stop).await {
-                Ok(()) => {}
-                Err(End::Full) => {
-                    self.queue_final_reply(&Reply::error(
-                        "ERR this node's clients together have reached clients_memory_max: \
-                         closing this connection",
-                    ));
-                    return End::Because("memory");
-                }
-                Err(end) => return end,
+            if let Err(end) = self.step(stop).await {
+                return Box::pin(self.finish(end)).await;
             }
         }
+    }
+
+    /// Answers what has been executed, also to a client that has only closed its sending side.
+    async fn finish(&mut self, end: End) -> End {
+        if self.socket.has_held() && self.socket.write(Vec::new(), 0).await.is_err() {
+            return End::Gone;
+        }
+        let End::Full = end else { return end };
+        self.queue_final_reply(&Reply::error(
+            "ERR this node's clients together have reached clients_memory_max: \
+             closing this connection",
+        ));
+        End::Because("memory")
     }
 
     /// Executes one batch from the input buffer, or reads more input if it has no complete request.
@@ -101,7 +106,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let authenticated = self.session.authenticated;
         let left =
             if authenticated && done.reply_bytes < request_bytes { UNREAD_BYTES_MAX } else { 0 };
-        self.socket.write(done.answers, left).await?;
+        if !done.is_held || error.is_some() {
+            self.socket.write(done.answers, left).await?;
+        }
         if let Some(end) = done.end {
             return Err(end);
         }

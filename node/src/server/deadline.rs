@@ -35,10 +35,14 @@ impl Deadline {
     /// Returns an error reply if it is too late to start an attempt, and counts it as a failure.
     pub fn refusal(self) -> Option<Reply> {
         let line = "TRYAGAIN not applied: no leader accepted it within reply_deadline_ms";
-        (Instant::now() >= self.last_attempt).then(|| {
+        self.has_no_attempt_left().then(|| {
             failures::count();
             Reply::error(line)
         })
+    }
+
+    pub(crate) fn has_no_attempt_left(self) -> bool {
+        Instant::now() >= self.last_attempt
     }
 
     /// Waits for an attempt; `None` if it was abandoned.

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! * A connection executes one batch at a time: the requests received so far, up to `COMMANDS_MAX`
-//!   commands and `BATCH_BYTES_MAX` bytes. It reads no more until the batch is answered, so a
+//!   commands and `BATCH_BYTES_MAX` bytes. It reads no more until the batch is executed, so a
 //!   client that sends too fast gets TCP backpressure.
+//! * Replies that only wait for a peer cluster are `held`, and the next batch starts meanwhile.
 //! * A blocking command (`blocked`) runs alone: earlier replies are flushed, up to
 //!   `BATCH_BYTES_MAX` bytes of further input are buffered, and a disconnect cancels the wait.
 //! * After MULTI, commands are only queued (`TRANSACTION_BYTES_MAX`); EXEC submits them as a
@@ -37,6 +38,7 @@ pub(crate) mod direct;
 pub(crate) mod discovery;
 pub(crate) mod failures;
 pub(crate) mod forwarding;
+mod held;
 mod histogram;
 mod input;
 mod listener;
@@ -47,6 +49,7 @@ mod pause;
 mod presence;
 mod push;
 mod queued_select;
+mod releases;
 mod scripting;
 mod session;
 mod settings;
@@ -77,6 +80,7 @@ pub use local::cluster::{leader_address, node_id};
 pub use memory::{Budget, ReplyMemory};
 pub(crate) use presence::{Presence, Sender};
 pub use push::{Demand, Hub, Progress, Space, space_of};
+pub(crate) use releases::{GroupKeys, Releases, unconfirmed_write};
 pub(crate) use transaction::FOREIGN_GROUP;
 pub(crate) use written::other_databases;
 

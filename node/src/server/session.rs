@@ -11,6 +11,7 @@ use super::listener::Shared;
 use super::login::Login;
 use super::presence::Presence;
 use super::push::{Pushes, Space};
+use super::releases::Unreleased;
 use super::transaction::Pending;
 use super::written::Written;
 use flotilla_protocol::command::{Command, Id};
@@ -57,6 +58,10 @@ pub(super) struct Session {
     pub(super) silence: Silence,
     pub(super) transaction: Pending,
     pub(super) forwarded: Forwarded,
+    /// The client has sent a request while a write was unanswered, as those do that share a
+    /// connection. Its batches overlap from then on.
+    pub(super) overlaps: bool,
+    pub(super) unreleased: Unreleased,
     /// Whether to close the connection once the pending replies are written.
     pub(super) closing: bool,
     /// How many of its commands are executed at a time.
@@ -94,6 +99,8 @@ impl Session {
             silence: Silence::Off,
             transaction: Pending::default(),
             forwarded: Forwarded::default(),
+            overlaps: false,
+            unreleased: Unreleased::default(),
             closing: false,
             sub_batch_size: SubBatchSize::default(),
             pushes: None,

@@ -10,16 +10,18 @@
 
 use super::batch::{Answer, BATCH_BYTES_MAX};
 use super::clients::ClientRecord;
+use super::held::HeldReplies;
 use super::input::{Input, READ_BYTES_MAX, READ_BYTES_MIN};
 use super::listener::Shared;
 use super::memory::{Charge, FREE_BYTES, ReplyMemory};
 use bytes::{Buf, BufMut, BytesMut};
 use flotilla_protocol::resp::{Protocol, Reply};
+use futures::future::BoxFuture;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
@@ -89,6 +91,8 @@ pub(super) struct ClientSocket<S> {
     half_closed: bool,
     /// Encoded replies that have not been sent.
     output: BytesMut,
+    /// Replies that follow `output` once they are released.
+    held: HeldReplies,
     /// The length of `output` last published for CLIENT LIST.
     published_bytes: usize,
     /// `output` was partly written, so its allocation is larger than its capacity.
@@ -123,6 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             input,
             half_closed: false,
             output,
+            held: HeldReplies::default(),
             published_bytes: 0,
             partly_written: false,
             other_bytes: 0,
@@ -152,6 +157,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         self.input.shrink();
         // The charge only shrinks here, because the previous batch is gone.
         let _ = self.try_charge(queued);
+        if !self.held.is_empty() {
+            return Box::pin(self.read_until_released(needed, queued)).await;
+        }
         if !self.output.is_empty() {
             return self.read_ahead(stop).await;
         }
@@ -182,6 +190,61 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             self.yield_fairly().await;
         }
         Ok(())
+    }
+
+    /// Writes held replies until there is more input, or none is left.
+    async fn read_until_released(&mut self, needed: usize, queued: usize) -> Result<(), End> {
+        self.input.reserve(needed);
+        let read = poll_fn(|cx| match self.poll_held(cx) {
+            Poll::Ready(()) => Poll::Ready(Ok(None)),
+            Poll::Pending => self.poll_read(cx, READ_BYTES_MAX).map_ok(Some),
+        });
+        match read.await? {
+            Some(0) => return Err(End::Gone),
+            Some(bytes) => self.received(bytes),
+            None => return Ok(()),
+        }
+        if self.try_charge(queued) { Ok(()) } else { Err(End::Full) }
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>, space: usize) -> Poll<io::Result<usize>> {
+        pin!(self.stream.read_buf(&mut (&mut self.input.buffer).limit(space))).poll(cx)
+    }
+
+    /// Whether the replies of earlier batches wait for their release.
+    #[inline]
+    pub(super) fn has_held(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Whether replies of this size may be held.
+    pub(super) fn may_hold(&self, bytes: usize) -> bool {
+        self.held.has_room(self.output.len() + bytes)
+    }
+
+    /// Adds replies of this size that are written, in their turn, once `released` yields them.
+    pub(super) fn hold(&mut self, bytes: usize, released: BoxFuture<'static, Vec<Answer>>) {
+        self.held.push(bytes, released);
+    }
+
+    /// Writes the held replies that are released, as far as the client reads them. Ready once none
+    /// is held. The next write reports a failure again.
+    #[inline]
+    pub(super) fn poll_held(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.held.is_empty() {
+            return Poll::Ready(());
+        }
+        let encoded = self.held.poll_encode(cx, &mut self.output);
+        while !self.output.is_empty()
+            && let Poll::Ready(Ok(bytes)) = Pin::new(&mut self.stream).poll_write(cx, &self.output)
+            && self.written(bytes).is_ok()
+        {}
+        encoded
+    }
+
+    /// Waits until no reply is held. Each release has a time limit.
+    pub(super) async fn await_held(&mut self) {
+        poll_fn(|cx| self.poll_held(cx)).await
     }
 
     /// The I/O timeout and its close reason: `max` and `reason`, unless the authentication timeout
@@ -219,7 +282,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
 
     /// Yields. Only one reader of a large request is in the run queue at a time, so a hundred of
     /// them delay other clients no more than one does.
-    async fn yield_fairly(&self) {
+    async fn yield_fairly(&mut self) {
         let large = self.input.buffer.len() >= LARGE_BYTES;
         // The semaphore is never closed.
         let _turn = if large { self.shared.large_readers.acquire().await.ok() } else { None };
@@ -243,6 +306,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         if let Ok(bytes @ 1..) = read {
             self.received(bytes);
         }
+    }
+
+    /// Whether [`ClientSocket::await_input`] completes at once.
+    pub(super) async fn has_input(&mut self) -> bool {
+        futures::poll!(pin!(self.await_input())).is_ready()
     }
 
     /// Buffers input while a command is blocked, and completes when the connection must end.
@@ -277,10 +345,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     pub(super) async fn await_close(&mut self) {
         while !self.half_closed {
             let Some(space @ 1..) = self.read_ahead_bytes() else {
+                self.await_held().await;
                 return std::future::pending().await;
             };
-            let mut space = (&mut self.input.buffer).limit(space);
-            match self.stream.read_buf(&mut space).await {
+            let read = poll_fn(|cx| {
+                let _ = self.poll_held(cx);
+                self.poll_read(cx, space)
+            });
+            match read.await {
                 Ok(0) | Err(_) => return,
                 Ok(bytes) => self.received(bytes),
             }
@@ -291,26 +363,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     /// it.
     #[must_use]
     pub(super) fn try_charge(&mut self, more: usize) -> bool {
-        self.other_bytes = self.output.len() + more;
+        self.other_bytes = self.output.len() + self.held.bytes() + more;
         self.charge.set(self.input.held() + self.other_bytes)
     }
 
     /// As [`ClientSocket::try_charge`] for replies that were admitted already, whose charge it
     /// takes over. `false`: the budget is exceeded, so no more should be gathered.
     pub(super) fn keep(&mut self, more: usize) -> bool {
-        self.other_bytes = self.output.len() + more;
+        self.other_bytes = self.output.len() + self.held.bytes() + more;
         self.charge.force(self.input.held() + self.other_bytes);
         self.replies.release();
         self.charge.is_within_budget()
     }
 
-    /// Writes replies. Up to `left` bytes may stay buffered if the client is not reading.
+    /// Writes replies after the held ones. Up to `left` bytes may stay buffered if the client is not
+    /// reading.
     pub(super) async fn write(&mut self, answers: Vec<Answer>, left: usize) -> Result<(), End> {
+        self.await_held().await;
         let mut full = self.output.len() + WRITE_BYTES;
         for answer in answers {
-            if let Some(reply) = answer.reply {
-                reply.encode(answer.protocol, &mut self.output);
-            }
+            answer.encode(&mut self.output);
             if self.output.len() >= full {
                 self.write_out(left).await?;
                 full = self.output.len() + WRITE_BYTES;
@@ -357,7 +429,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
 
     /// Whether any replies are still unsent.
     pub(super) fn has_unread(&self) -> bool {
-        !self.output.is_empty()
+        !self.output.is_empty() || self.has_held()
     }
 
     /// Publishes the number of unsent bytes for CLIENT LIST. It is usually zero, and unchanged.

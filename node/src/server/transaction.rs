@@ -294,6 +294,14 @@ impl Closed {
         };
     }
 
+    /// The commands that the group executes.
+    pub(super) fn for_group(&self) -> impl Iterator<Item = &Command> {
+        self.commands.iter().filter_map(|queued| match queued {
+            Queued::Group(command) => Some(command),
+            Queued::Local(_) | Queued::Answered(..) => None,
+        })
+    }
+
     /// The group's part in a namespace; none if the connection can answer by itself.
     pub(super) fn transaction(&mut self, namespace: Option<NamespaceId>) -> Option<Transaction> {
         let marked = |(of, watch): (NamespaceId, Watch)| match Some(of) == namespace {
@@ -302,11 +310,7 @@ impl Closed {
         };
         let watches: Vec<Watch> =
             std::mem::take(&mut self.watches).into_iter().map(marked).collect();
-        let of_group = |queued: &Queued| match queued {
-            Queued::Group(command) => Some(command.clone()),
-            Queued::Local(_) | Queued::Answered(..) => None,
-        };
-        let then: Vec<Command> = self.commands.iter().filter_map(of_group).collect();
+        let then: Vec<Command> = self.for_group().cloned().collect();
         let nothing = watches.is_empty() && then.is_empty();
         (!nothing).then(|| Transaction { watches, then, ..Transaction::default() })
     }

@@ -78,6 +78,12 @@ fn pipelines_keep_their_order(demo: &Demo) {
     let replies = pipelined(&mut west, "APPEND p d; LPUSH p x; APPEND p e");
     assert!(replies.starts_with("4; WRONGTYPE") && replies.ends_with("; 5"), "{replies}");
 
+    let entries = || total(demo, "east", "flotilla_entry_bytes_count");
+    let (before, transactions) = (entries(), ["MULTI; INCR series; EXEC"; 100].join("; "));
+    let replies = Vec::from_iter((1..=100).map(|count| format!("OK; QUEUED; {count}")));
+    assert_eq!(pipelined(&mut west, &transactions), replies.join("; "));
+    assert!(entries() - before < 50, "transactions share the home's entries");
+
     let address = demo.address("west", 0, "forwarding");
     let mut subscriber = Connection::subscribed(&address, "SUBSCRIBE changed");
     west.send_line("SET p new\r\nPUBLISH changed p\r\nSET later v");

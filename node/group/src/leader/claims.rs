@@ -148,7 +148,9 @@ impl Leader {
         request: &Claimed,
     ) -> io::Result<Result<Reply, Obstacle>> {
         let drafted = match request {
-            Claimed::Transaction(transaction) => self.transact(rows, clock, transaction, job)?,
+            Claimed::Transaction(transaction) => {
+                self.transact(rows, clock, transaction, (job, 0))?
+            }
             Claimed::Command(script) if script.spec.family == Family::Scripting => {
                 let drafted = self.run_script(rows, clock, (job, 0), script)?;
                 drafted

@@ -46,10 +46,10 @@ use crate::leader::blocking::{Wait, WaitQueue, WaitResult};
 use crate::leader::home::WriteGate;
 use crate::leader::maintenance::Maintenance;
 use crate::messages::claim::{Claim, Claimed};
-use crate::messages::exec::{Outcome, REPLY_BYTES_MAX};
+use crate::messages::exec::{Outcome, REPLY_BYTES_MAX, queued_after_multi};
 use crate::messages::recorded::{RECORDED_BYTES_MAX, ReplyAddress};
 use crate::messages::sync::{AckedPosition, Answer, LeaderIs, RemoteAnswer, RemoteBatch};
-use crate::messages::transaction::Ask;
+use crate::messages::transaction::{Ask, Transaction};
 use crate::proposer::jobs::{AnswerJob, EntryJob, ExecJob};
 use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, Proposer};
 use crate::sync::full::import::{self, StepResult};
@@ -63,7 +63,7 @@ use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
 use flotilla_model::view::{Rows, View};
 use flotilla_model::{Parts, keys};
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
-use flotilla_protocol::command::{Command, Family};
+use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Control, Sandbox};
 use flotilla_topology::api::NamespaceHome;
@@ -83,8 +83,8 @@ const _: () = assert!(
         < PROPOSAL_BYTES_MAX
 );
 
-/// A request that has run scripts for this long starts no further one. The rest is not applied, and
-/// is sent again after the requests of other clients.
+/// A request that has run scripts or transactions for this long starts no further one. The rest is
+/// not applied, and is sent again after the requests of other clients.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// What a postponed command counts as the size of its reply, so that no command overtakes it.
@@ -92,7 +92,7 @@ const POSTPONED_BYTES: usize = REPLY_BYTES_MAX + 1;
 
 /// A request to a group's evaluator.
 pub enum Work {
-    /// Evaluate a connection's commands, in order.
+    /// Evaluate a connection's commands and transactions, in order.
     Exec {
         /// The commands to execute.
         commands: Vec<Command>,
@@ -418,27 +418,38 @@ impl Leader {
         let job = self.run.begin_job(Box::new(job), clock.now);
         let mut failed = Ok(());
         let mut bytes = 0;
-        let mut first_script: Option<Instant> = None;
-        for (index, command) in commands.iter().enumerate() {
+        let (mut first_script, mut next) = (None, 0);
+        let mut is_late = |now: Instant| now - *first_script.get_or_insert(now) > SCRIPTS_TIME_MAX;
+        while let Some(command) = commands.get(next) {
             if self.run.is_stopped() || bytes > REPLY_BYTES_MAX {
                 break; // the remaining commands are not applied, and will be retried
             }
-            match self.admit_commands((job, index), [command]) {
+            let (index, is_multi) = (next, command.spec.id == Id::Multi);
+            let atomic = match is_multi {
+                true => queued_after_multi(&commands[index..]),
+                false => Some(std::slice::from_ref(command)),
+            };
+            let Some(atomic) = atomic else { break };
+            next += if is_multi { atomic.len() + 2 } else { 1 };
+            match self.admit_commands((job, index), atomic) {
                 Admission::Evaluate => {}
                 Admission::Refused => continue,
                 Admission::NotApplied => break,
             }
-            if self.needs_claim(command) {
-                self.run.postpone(job, index);
-                break;
-            }
-            let evaluated = if command.spec.family != Family::Scripting {
-                self.command(rows, clock, (job, index), command)
-            } else {
-                let now = self.run.now();
-                if now - *first_script.get_or_insert(now) > SCRIPTS_TIME_MAX {
+            let evaluated = if is_multi {
+                if is_late(self.run.now()) {
                     break;
                 }
+                let transaction = Transaction { then: atomic.to_vec(), ..Transaction::default() };
+                self.transaction(rows, clock, (job, index), &transaction)
+            } else if self.needs_claim(command) {
+                self.run.postpone(job, index);
+                break;
+            } else if command.spec.family != Family::Scripting {
+                self.command(rows, clock, (job, index), command)
+            } else if is_late(self.run.now()) {
+                break;
+            } else {
                 match self.script_command(rows, clock, (job, index), command).transpose() {
                     Some(evaluated) => evaluated,
                     None => break,

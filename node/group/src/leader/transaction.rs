@@ -16,7 +16,7 @@ mod timer;
 use crate::leader::admission::Admission;
 use crate::leader::resends::Fingerprint;
 use crate::leader::script::Ended;
-use crate::leader::{Leader, LeaderClock};
+use crate::leader::{Leader, LeaderClock, POSTPONED_BYTES};
 use crate::messages::exec::Outcome;
 use crate::messages::transaction::{Ask, Transaction, Watch, WatchStart, watch_reply};
 use crate::proposer::jobs::ExecJob;
@@ -179,15 +179,27 @@ impl Leader {
             Ask::Backup(step) => self.backup_step(rows, clock, step, job),
             Ask::Watch(keys) => self.watch(rows, clock, keys, job),
             Ask::Transact(transaction) => {
-                if self.resends.may_be_resend(|| Fingerprint::of_transaction(transaction)) {
-                    self.run.postpone(job, 0);
-                } else {
-                    let drafted = self.transact(rows, clock, transaction, job)?;
-                    self.record_drafted((job, 0), drafted);
-                }
-                Ok(())
+                self.transaction(rows, clock, (job, 0), transaction).map(drop)
             }
         }
+    }
+
+    /// Evaluates a transaction of a job into the open entry, and returns the size of its reply.
+    pub(super) fn transaction(
+        &mut self,
+        rows: &dyn Rows,
+        clock: LeaderClock,
+        (job, index): (JobId, usize),
+        transaction: &Transaction,
+    ) -> io::Result<usize> {
+        if self.resends.may_be_resend(|| Fingerprint::of_transaction(transaction)) {
+            self.run.postpone(job, index);
+            return Ok(POSTPONED_BYTES);
+        }
+        let drafted = self.transact(rows, clock, transaction, (job, index))?;
+        let bytes = drafted.as_ref().map_or(POSTPONED_BYTES, Reply::size);
+        self.record_drafted((job, index), drafted);
+        Ok(bytes)
     }
 
     fn watch(
@@ -219,7 +231,7 @@ impl Leader {
         rows: &dyn Rows,
         clock: LeaderClock,
         transaction: &Transaction,
-        job: JobId,
+        at: (JobId, usize),
     ) -> io::Result<Drafted> {
         let now_ms = self.run.clock_at(clock.wall_ms).ms();
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
@@ -232,7 +244,7 @@ impl Leader {
                 Reply::NullArray
             }
         };
-        Ok(self.add_draft((job, 0), draft, reply))
+        Ok(self.add_draft(at, draft, reply))
     }
 
     /// An empty draft on top of the proposer's overlay.

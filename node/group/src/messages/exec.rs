@@ -1,6 +1,9 @@
 //! Messages that carry commands to a group's leader and their outcomes back, both within a node and
 //! as RPC kinds 20 (exec), 21 (read index), 22 (tick), 25 (read indexes of several groups) and 26
 //! (the same with leases).
+//!
+//! From format level 6, the commands of an exec may include transactions, each between `MULTI` and
+//! `EXEC`. The outcome of a transaction is that of its `MULTI`, and its other outcomes mean nothing.
 
 use bytes::Bytes;
 use flotilla_base::codec::{
@@ -8,7 +11,7 @@ use flotilla_base::codec::{
     wire,
 };
 use flotilla_net::transport::PAYLOAD_BYTES_MAX;
-use flotilla_protocol::command::Command;
+use flotilla_protocol::command::{Command, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
 use flotilla_topology::ids::{GroupId, LogId};
 use std::time::Duration;
@@ -84,6 +87,20 @@ impl ExecRequest {
     }
 }
 
+/// Appends a transaction without watches or conditions to the commands of an exec.
+pub fn push_transaction(commands: &mut Vec<Command>, queued: &[Command]) {
+    let bare =
+        |name: &'static str| Command::parse(vec![name.into()]).expect("it takes no argument");
+    commands.push(bare("MULTI"));
+    commands.extend_from_slice(queued);
+    commands.push(bare("EXEC"));
+}
+
+/// The queued commands of the transaction that `commands` begin with, unless its `EXEC` is missing.
+pub(crate) fn queued_after_multi(commands: &[Command]) -> Option<&[Command]> {
+    commands.get(1..commands.iter().position(|command| command.spec.id == Id::Exec)?)
+}
+
 const DONE: u8 = 0;
 const NOT_APPLIED: u8 = 1;
 const UNKNOWN: u8 = 2;
@@ -104,7 +121,7 @@ pub fn encode_outcomes(outcomes: &[Outcome]) -> Bytes {
 
 pub fn decode_outcomes(payload: &Bytes) -> Result<Vec<Outcome>, DecodeError> {
     decode_payload(EXEC_VERSION, Decoder::shared(payload), |input| {
-        take_list(input, COMMANDS_MAX, 1, Outcome::take)
+        take_list(input, COMMANDS_MAX + 1, 1, Outcome::take) // with a ticket
     })
 }
 

@@ -13,7 +13,6 @@ use flotilla_failover::clock::boot_ms;
 use flotilla_failover::confirmation::Released;
 use flotilla_failover::lease::Lease;
 use flotilla_failover::pacing::LogPoint;
-use flotilla_protocol::resp::Reply;
 use flotilla_topology::api::Home;
 use flotilla_topology::stamp::Hlc;
 use std::sync::Arc;
@@ -125,7 +124,7 @@ impl LeaseSlot {
         &self,
         leader: &mut Leader,
         work: &mut Work,
-        provisional: Option<oneshot::Sender<Reply>>,
+        provisional: Option<oneshot::Sender<Vec<Outcome>>>,
         applied: &watch::Receiver<AppliedState>,
     ) {
         leader.set_delivered(self.0.borrow().delivered.unwrap_or(Hlc::ZERO));
@@ -200,6 +199,7 @@ mod tests {
     use super::*;
     use flotilla_failover::messages::Terms;
     use flotilla_failover::policy::{Clusters, Guard};
+    use flotilla_protocol::resp::Reply;
     use flotilla_topology::ids::ClusterId;
     use futures::FutureExt;
 

@@ -1,7 +1,7 @@
-//! Provisional replies, with which pipelined transactions share the wait of `--wait-regions`.
+//! Provisional replies, with which the writes of a connection share the wait of `--wait-regions`.
 //!
-//! The caller gets a reply as soon as its transaction is applied, so that it can start the next
-//! one. It must keep that reply from the client until `lease` has released it.
+//! The caller gets its replies as soon as their writes are applied, so that it can start the next
+//! ones. It must keep those replies from the client until `lease` has released them.
 
 use super::queue::Queued;
 use super::{Group, QueueFull};
@@ -9,6 +9,7 @@ use crate::leader::Work;
 use crate::messages::exec::Outcome;
 use crate::messages::recorded::Recording;
 use crate::messages::transaction::Ask;
+use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -16,42 +17,63 @@ use tokio::sync::oneshot;
 /// Resolves to whether a provisional reply may be sent. If not, the outcome is unknown.
 pub type Release = BoxFuture<'static, bool>;
 
-/// A queued request whose reply may be provisional.
+/// A queued request whose replies may be provisional.
 pub struct QueuedAsk {
-    provisional: oneshot::Receiver<Reply>,
+    provisional: oneshot::Receiver<Vec<Outcome>>,
     outcomes: oneshot::Receiver<Vec<Outcome>>,
+    count: usize,
 }
 
 impl QueuedAsk {
-    fn new(ask: Ask, recording: Option<Recording>) -> (Queued, QueuedAsk) {
+    /// For the work that `queue` makes, which has `count` outcomes.
+    fn of_work(
+        count: usize,
+        queue: impl FnOnce(oneshot::Sender<Vec<Outcome>>) -> Queued,
+    ) -> (Queued, QueuedAsk) {
         let (answer, outcomes) = oneshot::channel();
         let (sender, provisional) = oneshot::channel();
-        let mut queued = Queued::from(match ask {
-            Ask::Transact(only) if recording.is_some_and(|it| it.is_command) => {
-                Work::Exec { commands: only.then, answer }
-            }
-            ask => Work::Ask { ask, answer },
-        });
-        (queued.provisional, queued.recording) = (Some(sender), recording.map(Box::new));
-        (queued, QueuedAsk { provisional, outcomes })
+        let mut queued = queue(answer);
+        queued.provisional = Some(sender);
+        (queued, QueuedAsk { provisional, outcomes, count })
     }
 
-    /// The outcome, which is final unless it comes with a release.
+    fn new(ask: Ask, recording: Option<Recording>) -> (Queued, QueuedAsk) {
+        QueuedAsk::of_work(1, |answer| {
+            let mut queued = Queued::from(match ask {
+                Ask::Transact(only) if recording.is_some_and(|it| it.is_command) => {
+                    Work::Exec { commands: only.then, answer }
+                }
+                ask => Work::Ask { ask, answer },
+            });
+            queued.recording = recording.map(Box::new);
+            queued
+        })
+    }
+
+    /// The outcome of a request that has one, which is final unless it comes with a release.
     pub async fn outcome(self) -> (Outcome, Option<Release>) {
-        let QueuedAsk { provisional, outcomes } = self;
-        let decided = async move {
-            outcomes.await.ok().and_then(|mut all| all.pop()).unwrap_or(Outcome::Unknown)
-        };
-        let Ok(reply) = provisional.await else { return (decided.await, None) };
-        let release: Release = Box::pin(async move { matches!(decided.await, Outcome::Done(_)) });
-        (Outcome::Done(reply), Some(release))
+        let (mut outcomes, release) = self.outcomes().await;
+        (outcomes.pop().unwrap_or(Outcome::Unknown), release)
+    }
+
+    /// The outcomes, which are final unless they come with a release.
+    pub async fn outcomes(self) -> (Vec<Outcome>, Option<Release>) {
+        let QueuedAsk { provisional, outcomes, count } = self;
+        let decided =
+            async move { outcomes.await.unwrap_or_else(|_| vec![Outcome::Unknown; count]) };
+        let Ok(ahead) = provisional.await else { return (decided.await, None) };
+        (ahead, Some(Box::pin(async move { has_reply(&decided.await) })))
     }
 }
 
-/// Sends the reply of an applied request ahead, and leaves a placeholder to be released.
-pub(super) fn send_ahead(to: Option<oneshot::Sender<Reply>>, outcomes: &mut [Outcome]) {
-    if let (Some(to), [Outcome::Done(reply)]) = (to, outcomes) {
-        let _ = to.send(std::mem::replace(reply, Reply::Ok));
+fn has_reply(outcomes: &[Outcome]) -> bool {
+    outcomes.iter().any(|outcome| matches!(outcome, Outcome::Done(_)))
+}
+
+/// Sends the replies of an applied request ahead, and leaves a placeholder to be released.
+pub(super) fn send_ahead(to: Option<oneshot::Sender<Vec<Outcome>>>, outcomes: &mut Vec<Outcome>) {
+    if let Some(to) = to.filter(|_| has_reply(outcomes)) {
+        let _ = to.send(std::mem::replace(outcomes, vec![Outcome::Done(Reply::Ok)]));
     }
 }
 
@@ -72,6 +94,31 @@ impl Group {
             return (Outcome::NotApplied { leader: None }, None);
         }
         asked.outcome().await
+    }
+
+    /// As [`Group::exec`], without waiting for a peer cluster.
+    pub async fn exec_provisionally(
+        &self,
+        commands: Vec<Command>,
+    ) -> (Vec<Outcome>, Option<Release>) {
+        let (queued, asked) = self.provisional_exec(commands);
+        if self.work.send(queued).await.is_err() {
+            return (vec![Outcome::NotApplied { leader: None }; asked.count], None);
+        }
+        asked.outcomes().await
+    }
+
+    /// As [`Group::submit`], for commands whose replies may be provisional.
+    pub fn submit_exec_provisionally(
+        &self,
+        commands: Vec<Command>,
+    ) -> Result<QueuedAsk, QueueFull> {
+        let (queued, asked) = self.provisional_exec(commands);
+        self.work.try_send(queued).map(|()| asked).map_err(|_| QueueFull)
+    }
+
+    fn provisional_exec(&self, commands: Vec<Command>) -> (Queued, QueuedAsk) {
+        QueuedAsk::of_work(commands.len(), |answer| self.queued(Work::Exec { commands, answer }))
     }
 
     /// As [`Group::submit`], for a request whose reply may be provisional.
@@ -97,7 +144,7 @@ mod tests {
 
     fn evaluated(outcome: Outcome) -> (QueuedAsk, oneshot::Sender<Vec<Outcome>>) {
         let (queued, asked) = QueuedAsk::new(Ask::Transact(Default::default()), None);
-        send_ahead(queued.provisional, &mut [outcome]);
+        send_ahead(queued.provisional, &mut vec![outcome]);
         let Work::Ask { answer, .. } = queued.work else { unreachable!() };
         (asked, answer)
     }

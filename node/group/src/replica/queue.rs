@@ -4,12 +4,12 @@
 use crate::leader::Work;
 use crate::leader::blocking::{self, Wait, WaitResult};
 use crate::messages::claim::Claim;
+use crate::messages::exec::Outcome;
 use crate::messages::lock_poll::Waiter;
 use crate::messages::recorded::Recording;
 use flotilla_engine::rocks::Prefetch;
 use flotilla_engine::throttle::{Throttle, Writes};
 use flotilla_model::Type;
-use flotilla_protocol::resp::Reply;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
@@ -23,8 +23,8 @@ pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// Work, with the time at which it was queued.
 pub(crate) struct Queued {
     pub(crate) work: Work,
-    /// Receives the reply ahead of its release, if it has to wait for a peer cluster.
-    pub(super) provisional: Option<oneshot::Sender<Reply>>,
+    /// Receives the replies ahead of their release, if they have to wait for a peer cluster.
+    pub(super) provisional: Option<oneshot::Sender<Vec<Outcome>>>,
     /// Set if the work is the one command or transaction of a claim.
     pub(super) claim: Option<Box<Claim>>,
     /// Set if the work is the poll of a request that waits for a large command.

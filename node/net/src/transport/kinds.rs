@@ -165,3 +165,5 @@ pub const MARKS: u16 = 167;
 pub const IS_FILLED: u16 = 168;
 /// Tell a node to read a namespace at its home. Needs format level 6.
 pub const DETOUR: u16 = 169;
+/// Like [`EXEC`] for commands that write, but the replies may be provisional. Needs format level 6.
+pub const EXEC_PROVISIONALLY: u16 = 170;

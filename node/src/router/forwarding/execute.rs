@@ -4,12 +4,12 @@
 use super::not_applied;
 use super::order::{Effect, Sequel, sequels};
 use crate::router::Router;
-use crate::router::exec::{key_locked, not_reached};
+use crate::router::exec::{key_locked, lost, not_reached};
 use crate::router::scatter::{KEYLESS_SLOT, group_of};
 use crate::router::transact::Replying;
 use crate::server::forwarding::watches_reply;
 use crate::server::{
-    BatchLimits, Deadline, Presence, SessionView, pipeline_too_large, within_deadline,
+    BatchLimits, Deadline, Presence, Releases, SessionView, pipeline_too_large, within_deadline,
 };
 use flotilla_group::messages::exec::REPLY_BYTES_MAX;
 use flotilla_group::messages::forwarding::{ForwardRequest, Step, StepOutcome};
@@ -36,8 +36,8 @@ pub(super) struct Client {
 }
 
 impl Router {
-    /// Returns one outcome for each step. Consecutive commands run as one batch. Nothing starts
-    /// after a step that must be resent.
+    /// Returns one outcome for each step. Consecutive commands run as one batch, and a series as
+    /// one request. Nothing starts after a step that must be resent.
     pub(super) async fn execute_steps(
         self: &Arc<Self>,
         map: &ClusterMap,
@@ -46,9 +46,17 @@ impl Router {
     ) -> Vec<StepOutcome> {
         let (mut outcomes, mut releases) = (Vec::with_capacity(steps.len()), Vec::new());
         let mut reply_bytes = 0;
+        let has_transactions = steps.iter().any(|step| matches!(step, Step::Transaction(_)));
         while let rest @ [next, ..] = &steps[outcomes.len()..] {
             let first = outcomes.len();
+            let (series, of_series) = match has_transactions {
+                true => Box::pin(self.series_here(map, client, rest)).await,
+                false => Default::default(),
+            };
+            let positions = first..first + series.len();
+            releases.extend(of_series.map(|release| (positions, release)));
             match next {
+                _ if !series.is_empty() => outcomes.extend(series),
                 Step::Command(_) => outcomes.extend(self.execute_commands(map, client, rest).await),
                 Step::Watch(keys) => {
                     let watch = Box::pin(self.clone().watch_keys(client.session, keys.clone()));
@@ -61,7 +69,7 @@ impl Router {
                         if next.writes() { Replying::Provisional } else { Replying::Final };
                     let (reply, release) =
                         self.transact_here(client, *transaction.clone(), replying).await;
-                    releases.extend(release.map(|release| (first, release)));
+                    releases.extend(release.map(|release| (first..first + 1, release)));
                     outcomes.push(outcome_of(reply));
                 }
             }
@@ -72,16 +80,46 @@ impl Router {
             }
         }
         // The transactions of a pipeline share their wait for a peer.
-        for (index, release) in releases {
+        for (positions, release) in releases {
             let is_released = match client.deadline {
                 Some(deadline) => deadline.limit(release).await == Some(true),
                 None => release.await,
             };
-            if !is_released {
-                outcomes[index] = outcome_of(self.routes.unknown_in(client.session.namespace));
+            for index in positions.filter(|_| !is_released) {
+                let unknown_write = || self.routes.unknown_in(client.session.namespace);
+                outcomes[index] = match &steps[index] {
+                    // It is not resent, because it would see the writes after it.
+                    Step::Command(read) if !read.spec.is_write() => {
+                        StepOutcome::Final(lost(read, unknown_write))
+                    }
+                    _ => outcome_of(unknown_write()),
+                };
             }
         }
         outcomes
+    }
+
+    /// Executes the series with which the steps begin, if they do.
+    async fn series_here(
+        &self,
+        map: &ClusterMap,
+        client: &Client,
+        steps: &[Step],
+    ) -> (Vec<StepOutcome>, Option<Release>) {
+        let guarded = steps.iter().cloned().map(|mut step| {
+            step.commands_mut().for_each(require_open_home);
+            step
+        });
+        let session = client.session;
+        let Some(series) = self.plan_series(session, guarded) else { return Default::default() };
+        let releases = Arc::new(Releases::default());
+        let memory = self.routes.reply_memory();
+        let mut limits = BatchLimits::of_writes(session.reply_bytes_max, memory)
+            .until(client.deadline.or_else(|| self.deadline()));
+        limits.releases = Some(releases.clone());
+        let replies = self.run_series(session, series, &limits).await;
+        let release = releases.take().pop().map(|(_, release)| release);
+        (in_order(map, session.namespace, steps, replies), release)
     }
 
     /// Executes a peer's only step with a recorded reply. It need not wait for `--wait-regions`,
@@ -156,11 +194,7 @@ impl Router {
         limits.presence.clone_from(&client.presence);
         let mut replies = self.clone().run(session, commands, limits).await.replies;
         replies.resize_with(count, not_reached); // reads that were postponed for lack of memory
-        let outcomes = Vec::from_iter(replies.into_iter().map(outcome_of));
-        match outcomes.iter().any(StepOutcome::is_resend) {
-            true => keep_order(map, session.namespace, steps, outcomes),
-            false => outcomes,
-        }
+        in_order(map, session.namespace, steps, replies)
     }
 }
 
@@ -191,12 +225,17 @@ pub(super) fn explain_own_deadline(outcome: &mut StepOutcome) {
     }
 }
 
-fn keep_order(
+/// The outcomes of the first steps, such that no resend changes their order.
+fn in_order(
     map: &ClusterMap,
     namespace: NamespaceId,
     steps: &[Step],
-    outcomes: Vec<StepOutcome>,
+    replies: Vec<Reply>,
 ) -> Vec<StepOutcome> {
+    let outcomes = Vec::from_iter(replies.into_iter().map(outcome_of));
+    if !outcomes.iter().any(StepOutcome::is_resend) {
+        return outcomes;
+    }
     let effects = steps.iter().zip(&outcomes).map(|(step, outcome)| {
         let effect = match (outcome.is_resend(), step.writes()) {
             (true, _) => Effect::Refused,

@@ -37,7 +37,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             format!("addr={peer} user={} name={}", state.user(), state.name.escape_ascii());
         if self.session.is_forwarding() {
             let datacenter = self.session.shared.backend.datacenter();
-            self.outgoing.deleter = Some(format!("{client} forwarded-from={datacenter}"));
+            self.deleter = Some(format!("{client} forwarded-from={datacenter}"));
         }
         self.session.shared.backend.clone().note_deletion(view, command.clone(), client).await;
     }

@@ -7,7 +7,8 @@
 //! Reads go to the home too while this cluster has no whole copy. So do those of a connection that
 //! watches a key with an expiry, because the two clocks may disagree on whether a lock is held.
 
-use super::{Batch, Slot, within_deadline};
+use super::deferred::transaction_of;
+use super::{Batch, within_deadline};
 use crate::server::backend::SessionView;
 use crate::server::batch_limits::{BatchLimits, Executed};
 use crate::server::forwarding::{
@@ -15,7 +16,7 @@ use crate::server::forwarding::{
     watches_in,
 };
 use crate::server::socket::End;
-use crate::server::transaction::{Closed, FOREIGN_GROUP};
+use crate::server::transaction::FOREIGN_GROUP;
 use bytes::Bytes;
 use flotilla_group::messages::forwarding::Step;
 use flotilla_group::messages::transaction::{Transaction, Watch};
@@ -27,21 +28,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 const LOADING: &[u8] = b"LOADING";
 const CLOSES_AFTER_LOADING: &str =
     "TRYAGAIN not applied: this connection has been answered LOADING, and closes: reconnect";
-
-/// What the next request to the home needs besides the commands of the sub-batch.
-#[derive(Default)]
-pub(super) struct Outgoing {
-    /// The transaction of each EXEC in the sub-batch.
-    transactions: Vec<Closed>,
-    /// See [`HomeRequest::deleter`].
-    pub(super) deleter: Option<String>,
-}
-
-impl Outgoing {
-    pub(super) fn discard_transactions(&mut self) {
-        self.transactions.clear();
-    }
-}
 
 /// How many of the first commands are executed together, given the limit for local ones.
 pub(super) fn part_size(sub_batch: &VecDeque<Command>, local_max: usize) -> usize {
@@ -157,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         };
         match goes_home {
             Ok(true) => self.forward_commands(view, commands, true).await.0,
-            Ok(false) => self.execute_here(view, commands).await,
+            Ok(false) => self.execute_here(view, commands, None).await,
             Err(refusal) => {
                 Executed { replies: vec![refusal; commands.len()], postponed: Vec::new(), commands }
             }
@@ -190,12 +176,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         commands: Vec<Command>,
         is_read: bool,
     ) -> (Executed, Vec<usize>) {
-        let mut transactions =
-            if is_read { Vec::new() } else { std::mem::take(&mut self.outgoing.transactions) };
-        let (mut steps, mut messages, mut next) = (Vec::new(), Vec::new(), transactions.iter_mut());
+        let transactions = self.take_deferred(&commands);
+        let (mut steps, mut messages, mut next) = (Vec::new(), Vec::new(), transactions.iter());
         for command in &commands {
             if command.spec.id == Id::Exec {
-                let transaction = next.next().and_then(|closed| closed.transaction(None));
+                let transaction = next.next().map(transaction_of);
                 steps.push(Step::Transaction(Box::new(transaction.unwrap_or_default())));
             } else if is_message(command) {
                 messages.push(command.clone());
@@ -215,8 +200,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             let reply = if is_message(command) { published.next() } else { from_home.next() };
             let closed = if command.spec.id == Id::Exec { transactions.next() } else { None };
             match (closed, reply.expect("each command has a reply")) {
-                (Some(closed), Reply::Array(of_group)) => self.exec_reply(closed, of_group),
-                (_, reply) => reply,
+                (Some(closed), reply) => self.exec_reply(closed, reply),
+                (None, reply) => reply,
             }
         };
         let replies = commands.iter().map(reply_to).collect();
@@ -224,47 +209,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let left = positions.filter(|(step, _)| unapplied.binary_search(step).is_ok());
         let left = left.map(|(_, at)| at).collect();
         (Executed { replies, postponed: Vec::new(), commands }, left)
-    }
-
-    fn exec_reply(&self, closed: Closed, of_group: Vec<Reply>) -> Reply {
-        let (stats, took) = (&self.session.shared.stats, self.started.elapsed());
-        let counted = closed.with_replies(of_group).into_iter().filter_map(|(command, reply)| {
-            reply.inspect(|reply| stats.answered(command.spec, reply, took))
-        });
-        Reply::Array(counted.collect())
-    }
-
-    /// Whether the open transaction writes, and can share a request with its neighbours.
-    pub(super) fn may_defer_exec(&self) -> bool {
-        let (session, pending) = (&*self.session, &self.session.transaction);
-        session.is_forwarding()
-            && (self.has_more || !self.sub_batch.is_empty())
-            && session.pushes.is_none()
-            && !session.shared.monitors.any()
-            && !pending.has_watches()
-            && !pending.has_local(|_| true)
-            && pending.queued().any(needs_home)
-            && pending.queued().all(|command| command.spec.id != Id::FlushDb)
-    }
-
-    /// Adds the open transaction to the sub-batch.
-    pub(super) async fn defer_exec(&mut self, exec: Command) {
-        // Behind unread replies, the transaction could wait until its user has lost a right.
-        if !self.sub_batch.first().is_none_or(needs_home) {
-            self.flush().await;
-        }
-        let mut closed = match self.session.transaction.close() {
-            Ok(closed) => closed,
-            Err(reply) => {
-                self.session.shared.stats.answered(exec.spec, &reply, self.started.elapsed());
-                return self.answer(reply);
-            }
-        };
-        self.prepare_scripts(&mut closed).await;
-        self.outgoing.transactions.push(closed);
-        let silent = self.silent();
-        self.slots.push(Slot::Pending { spec: exec.spec, silent });
-        self.sub_batch.push(exec);
     }
 
     /// Executes a transaction for which [`is_for_home`] holds.
@@ -309,7 +253,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     ) -> HomeReplies {
         if !is_read && let Some(refusal) = self.refusal_of_writes(session).await {
             let (replies, unapplied) = (vec![refusal; steps.len()], (0..steps.len()).collect());
-            self.outgoing.deleter = None;
+            self.deleter = None;
             return HomeReplies { replies, home: None, is_forwarded: false, unapplied };
         }
         let memory = Some(self.socket.replies.clone());
@@ -324,7 +268,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             limits,
             deadline: self.deadline(),
             watched_home: self.session.forwarded.watched_home,
-            deleter: self.outgoing.deleter.take_if(|_| !is_read),
+            deleter: self.deleter.take_if(|_| !is_read),
             stop: Some(self.stop.clone()),
         };
         let executing = self.session.shared.forwarder().clone().execute_at_home(request);

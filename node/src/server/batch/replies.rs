@@ -4,6 +4,7 @@ use super::Batch;
 use crate::server::batch_limits::BatchLimits;
 use crate::server::memory::FREE_BYTES;
 use crate::server::session::Silence;
+use bytes::BytesMut;
 use flotilla_protocol::command::{Command, Id, Spec};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Protocol, Reply};
 use std::time::Instant;
@@ -14,6 +15,15 @@ pub(in crate::server) struct Answer {
     /// `None` if CLIENT REPLY suppresses it.
     pub(in crate::server) reply: Option<Reply>,
     pub(in crate::server) protocol: Protocol,
+}
+
+impl Answer {
+    #[inline]
+    pub(in crate::server) fn encode(self, output: &mut BytesMut) {
+        if let Some(reply) = self.reply {
+            reply.encode(self.protocol, output);
+        }
+    }
 }
 
 /// One request of the batch.
@@ -83,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     ) -> usize {
         let (protocol, took) = (self.session.protocol, self.started.elapsed());
         self.timed_until(executed, took);
-        let (mut replies, mut bytes) = (replies.into_iter(), 0);
+        let (mut replies, mut executed, mut bytes) = (replies.into_iter(), executed.iter(), 0);
         while last || replies.len() > 0 {
             let answer = match slots.next() {
                 None => break,
@@ -98,11 +108,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                     self.session.shared.stats.answered(spec, &reply, took);
                     self.session.note_reply(&reply);
                     bytes += size;
+                    self.provisional.note_reply(self.answers.len(), executed.next());
                     Answer { reply: (!silent).then_some(reply), protocol }
                 }
             };
             self.answers.push(answer);
         }
+        self.provisional.end_part();
         self.reply_bytes += bytes;
         bytes
     }

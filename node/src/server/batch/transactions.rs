@@ -67,8 +67,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.session.shared.stats.answered(command.spec, &reply, took);
         self.timed_until(std::slice::from_ref(&command), took);
         self.answer(reply);
-        if !self.provisional.is_empty() && self.sub_batch.is_empty() {
-            // A provisional reply must be at its position before any answer is written.
+        if !self.provisional.is_part_final() {
+            // The transaction followed a flush, so this reply becomes the next answer.
+            self.provisional.note_reply(self.answers.len(), Some(&command));
+            self.provisional.end_part();
             self.flush().await;
         }
     }
@@ -114,7 +116,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let reply = match closed.transaction(view.as_ref().ok().map(|view| view.namespace)) {
             None => Reply::Array(Vec::new()),
             Some(transaction) => match view {
-                Ok(view) => self.transact(view, transaction, changes_session).await,
+                Ok(view) => {
+                    self.transact(view, transaction, (!changes_session).then_some(false)).await
+                }
                 Err(reply) => reply,
             },
         };
@@ -165,20 +169,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                     }
                 }
                 match scripting::prepare_all(self.session, transaction).await {
-                    Ok(transaction) => self.transact(view, transaction, false).await,
+                    Ok(transaction) => self.transact(view, transaction, Some(false)).await,
                     Err(reply) => reply,
                 }
             }
         }
     }
 
-    /// Executes a transaction after a flush. Its reply must become the next answer, because it may
-    /// be provisional unless the caller `needs_final`.
-    async fn transact(
+    /// Executes a transaction after all earlier commands, as a part of its own. See
+    /// [`Batch::execute_sub_batch`] for `is_followed`.
+    pub(super) async fn transact(
         &mut self,
         mut view: SessionView,
         transaction: Transaction,
-        needs_final: bool,
+        is_followed: Option<bool>,
     ) -> Reply {
         let flush = transaction.commands().find(|it| it.spec.id == Id::FlushDb).cloned();
         if let Some(flush) = flush {
@@ -202,11 +206,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             view.door = ClientPort::Plain; // there is no slot to redirect the client by
         }
         let writes = transaction.commands().any(|command| command.spec.is_write());
+        if writes {
+            self.await_expected(view.namespace, transaction.keys().next()).await;
+        }
         let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
         let limits =
             BatchLimits::of_request(deadline, writes.then(|| self.session.presence.clone()));
-        let is_provisional =
-            writes && self.has_more && !needs_final && self.session.pushes.is_none();
+        let is_provisional = writes && is_followed.is_some_and(|it| self.wants_provisional(it));
         let mut transact = backend.transact_within(view, transaction, limits, is_provisional);
         let presence = deadline.map(|_| self.session.presence.clone());
         let limited = async {
@@ -215,10 +221,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                 result => result,
             }
         };
-        let applied = self.watching(limited, !self.has_more).await;
+        let applied = self.watching(limited, !self.has_more && is_followed != Some(true)).await;
         let (reply, release) = applied.unwrap_or_else(|late| (late, None));
         if let Some(release) = release {
-            self.provisional.push(self.answers.len(), release, deadline);
+            drop(self.await_for_part(release));
         }
         self.admit(reply, writes)
     }

@@ -86,3 +86,43 @@ async fn transactions_execute_before_earlier_replies_are_released() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_shared_connection_goes_on_while_its_replies_are_held() {
+    const WRITE: &[u8] = b"MULTI\r\nSET provisional v\r\nEXEC\r\n";
+    for last in ["PING\r\n", "QUIT\r\n", "CLIENT SETNAME a\r\n", "*x\r\n", ""] {
+        let fake = Fake::build(0, true);
+        let (_server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
+        let mut client = Client::connect(plain).await;
+        client.send(b"SET k v\r\n").await;
+        until("the first write has begun", || fake.begun.load(Ordering::Relaxed) == 1).await;
+        client.send(WRITE).await;
+        tokio::time::sleep(Duration::from_millis(20)).await; // the server's reactor sees it
+        fake.gate.add_permits(100);
+        client.expect("+OK\r\n").await;
+        for count in 1..=3 {
+            until("it is executed", || fake.releases.lock().len() == count).await;
+            client.send(if count < 3 { WRITE } else { last.as_bytes() }).await;
+        }
+        client.0.shutdown().await.unwrap();
+        let mut releases = std::mem::take(&mut *fake.releases.lock());
+        releases.pop().unwrap().send(true).unwrap();
+        releases.pop().unwrap().send(false).unwrap();
+        let early = tokio::time::timeout(Duration::from_millis(50), client.0.read_u8()).await;
+        assert!(early.is_err(), "a reply has overtaken the first");
+        releases.pop().unwrap().send(true).unwrap();
+        let mut replies = String::new();
+        client.0.read_to_string(&mut replies).await.unwrap();
+        let codes = replies.lines().filter_map(|line| line.split(' ').next());
+        let end = match last.as_bytes().first() {
+            Some(b'P') => " +PONG",
+            Some(b'*') => " -ERR",
+            Some(_) => " +OK",
+            None => "",
+        };
+        assert_eq!(
+            Vec::from_iter(codes).join(" "),
+            format!("+OK +QUEUED *1 +OK +OK +QUEUED -UNKNOWN +OK +QUEUED *1 +OK{end}")
+        );
+    }
+}

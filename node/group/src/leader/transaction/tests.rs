@@ -34,6 +34,49 @@ fn a_transaction_has_consecutive_timestamps_and_ships_as_one_entry() {
     assert_eq!(other.line("HGETALL h"), "*2 $1 f $1 v");
 }
 
+/// Evaluates one exec, and returns the outcomes at these positions.
+fn series(solo: &mut Solo, lines: &[&str], positions: &[usize]) -> Vec<Outcome> {
+    let (answer, mut outcomes) = oneshot::channel();
+    solo.submit(Work::Exec { commands: lines.iter().map(|line| command(line)).collect(), answer });
+    solo.land();
+    let outcomes = outcomes.try_recv().unwrap();
+    positions.iter().map(|at| outcomes[*at].clone()).collect()
+}
+
+#[test]
+fn the_transactions_of_an_exec_share_an_entry_and_fail_alone() {
+    let mut solo = Solo::new(true);
+    let large = format!("SETRANGE big {} x", 64 << 20);
+    let lines = [
+        ["MULTI", "INCR n", "INCR n", "EXEC"].as_slice(),
+        &["GET n"],
+        &["MULTI", "INCR n", "LPUSH n x", "EXEC"],
+        &["MULTI", "SET m 1", &large, "EXEC"],
+        &["INCR n"],
+    ];
+    let outcomes = series(&mut solo, &lines.concat(), &[0, 4, 5, 9, 13]);
+    let mut alone = Solo::new(true);
+    let expected = lines.map(|lines| match lines {
+        ["MULTI", queued @ .., "EXEC"] => alone.transact(vec![], queued),
+        lines => alone.line(lines[0]),
+    });
+    let shown = outcomes.iter().map(|outcome| match outcome {
+        Outcome::Done(reply) => show(reply),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(shown), expected);
+    assert_eq!((solo.log.len(), solo.line("MGET n m")), (1, alone.line("MGET n m")));
+}
+
+#[test]
+fn nothing_follows_a_transaction_that_an_exec_does_not_apply() {
+    let mut solo = Solo::new(false);
+    let outcomes = series(&mut solo, &["INCR n", "MULTI", "INCR n", "INCR n"], &[0, 1, 2, 3]);
+    assert_eq!(outcomes[0], Outcome::Done(Reply::Int(1)));
+    assert_eq!(outcomes[1..], [const { Outcome::NotApplied { leader: None } }; 3]);
+    assert_eq!(solo.line("GET n"), "$1 1");
+}
+
 #[test]
 fn an_entry_that_was_refused_leaves_nothing_of_a_transaction() {
     for synced in [true, false] {
