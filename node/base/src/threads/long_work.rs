@@ -61,6 +61,6 @@ mod tests {
         let cooperative = NodeThreads::start(1).unwrap();
         assert_all_begin(&cooperative.workers());
         let pool = RaftThreads::start(1).unwrap();
-        assert_all_begin(&Workers { runtime: pool.handle(), executor: None });
+        assert_all_begin(&pool.handle().block_on(async { Workers::current() }));
     }
 }

@@ -11,8 +11,10 @@
 
 mod executor;
 mod long_work;
+mod turns;
 
 pub use long_work::{LongWork, cpu_time};
+pub use turns::Turns;
 
 use executor::Executor;
 use parking_lot::{Mutex, MutexGuard};
@@ -39,7 +41,7 @@ pub fn default_raft_threads(threads: usize) -> usize {
 }
 
 /// The threads that run a node's Raft and commands. They exit when this is dropped.
-pub struct NodeThreads(Layout);
+pub struct NodeThreads(Layout, Arc<Turns>);
 
 enum Layout {
     Executor(Arc<Executor>),
@@ -57,16 +59,18 @@ impl NodeThreads {
 
     /// As [`NodeThreads::start`], with this many dedicated Raft threads.
     pub fn start_with_raft(threads: usize, raft_threads: usize) -> io::Result<NodeThreads> {
-        Ok(NodeThreads(match raft_threads {
+        let layout = match raft_threads {
             0 => Layout::Executor(Executor::start(threads.max(1))?),
             _ => Layout::Apart(RaftThreads::start(raft_threads)?, Handle::current()),
-        }))
+        };
+        Ok(NodeThreads(layout, Arc::new(Turns::new(threads))))
     }
 
     /// Starts no threads: Raft runs on `raft`, and commands on the current runtime. Every task of
     /// the node then ends with these two runtimes.
     pub fn borrowed(raft: Handle) -> NodeThreads {
-        NodeThreads(Layout::Borrowed(raft, Handle::current()))
+        let Workers { runtime, turns, .. } = Workers::current();
+        NodeThreads(Layout::Borrowed(raft, runtime), turns)
     }
 
     /// The runtime for Raft. Its tasks must not block.
@@ -89,14 +93,11 @@ impl NodeThreads {
 
     /// The workers that execute commands.
     pub fn workers(&self) -> Workers {
-        match &self.0 {
-            Layout::Executor(executor) => {
-                Workers { runtime: executor.handle.clone(), executor: Some(executor.clone()) }
-            }
-            Layout::Apart(_, runtime) | Layout::Borrowed(_, runtime) => {
-                Workers { runtime: runtime.clone(), executor: None }
-            }
-        }
+        let (runtime, executor) = match &self.0 {
+            Layout::Executor(executor) => (&executor.handle, Some(executor.clone())),
+            Layout::Apart(_, runtime) | Layout::Borrowed(_, runtime) => (runtime, None),
+        };
+        Workers { runtime: runtime.clone(), executor, turns: self.1.clone() }
     }
 }
 
@@ -114,6 +115,7 @@ impl Drop for NodeThreads {
 pub struct Workers {
     runtime: Handle,
     executor: Option<Arc<Executor>>,
+    turns: Arc<Turns>,
 }
 
 impl Workers {
@@ -122,7 +124,14 @@ impl Workers {
     /// # Panics
     /// Outside of a Tokio runtime.
     pub fn current() -> Workers {
-        Workers { runtime: Handle::current(), executor: None }
+        let runtime = Handle::current();
+        let turns = Arc::new(Turns::new(runtime.metrics().num_workers()));
+        Workers { runtime, executor: None, turns }
+    }
+
+    /// The schedule of the background work on these threads.
+    pub fn turns(&self) -> &Arc<Turns> {
+        &self.turns
     }
 
     /// The runtime for the workers' sockets.

@@ -114,8 +114,13 @@ impl Maintenance {
         clock: LeaderClock,
     ) -> io::Result<()> {
         self.next_expiry = next_expiry(context, proposer, rows, clock)?;
+        let waits = self.pacing.waits_for_turn(clock.now, proposer.rows_written);
         if !proposer.synced(context, rows)?.is_on() {
-            self.pressing = expire_due(context, proposer, rows, clock)?;
+            if waits {
+                return Ok(());
+            }
+            let keys = self.pacing.keys_to_expire(proposer.rows_written);
+            self.pressing = expire_due(context, proposer, rows, clock, keys)?;
             if proposer.policy.options.expiration == Expiration::Local {
                 self.advance_horizon(context, proposer, rows, clock)?;
             }
@@ -139,6 +144,9 @@ impl Maintenance {
                 self.ticked_alone = true;
                 return Ok(());
             }
+        }
+        if waits {
+            return Ok(());
         }
         // The collector removes the index rows by which expired keys are found.
         if report_expired(context, proposer, rows, clock)? {
@@ -243,12 +251,13 @@ fn expire_due(
     proposer: &mut Proposer,
     rows: &dyn Rows,
     clock: LeaderClock,
+    keys_max: usize,
 ) -> io::Result<bool> {
     let stamp = context.stamp(proposer.clock_at(clock.wall_ms));
     let at = eval_context(context, Synced::No, stamp, stamp.hlc.ms(), stamp.hlc.ms());
     let mut txn =
         Txn::new(View::new(rows, &mut proposer.overlay), at).with_policy(&proposer.policy);
-    let due = flotilla_eval::expire_due(&mut txn, EXPIRE_BATCH)?;
+    let due = flotilla_eval::expire_due(&mut txn, keys_max)?;
     if txn.wrote() {
         proposer.observe(stamp);
         metrics::counter!("flotilla_expired_keys_total").increment(due.deleted as u64);

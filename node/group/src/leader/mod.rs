@@ -664,9 +664,12 @@ impl Leader {
         self.close();
         self.maintain_indexes(rows, clock)?;
         self.sweep_pieces(rows, clock.now)?;
-        let took = self.run.now().saturating_duration_since(began);
-        self.maintenance.pacing.stepped(clock.now, took, written, self.maintenance.pressing);
-        self.run.rows_written = 0;
+        self.run.rows_written = written;
+        if !self.maintenance.pacing.waits_for_turn(clock.now, written) {
+            let took = self.run.now().saturating_duration_since(began);
+            self.maintenance.pacing.stepped(clock.now, took, written, self.maintenance.pressing);
+            self.run.rows_written = 0;
+        }
         self.wake(rows, clock, false)
     }
 

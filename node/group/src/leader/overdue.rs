@@ -88,7 +88,7 @@ impl Drop for OverdueGauges {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::leader::maintenance::EXPIRE_BATCH;
+    use crate::leader::pacing::EXPIRE_BATCH_MIN;
     use crate::testing::Solo;
 
     /// The gauges, in whole seconds, after a step that runs `seconds` later.
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn an_expiry_backlog_is_shown_until_the_next_leader_has_removed_it() {
         let mut solo = Solo::new(false);
-        for key in 0..=2 * EXPIRE_BATCH {
+        for key in 0..=2 * EXPIRE_BATCH_MIN {
             solo.line(&format!("SET {key} v EX 5"));
         }
         assert_eq!(shown_after(&mut solo, 1), [0, 0]);

@@ -7,16 +7,22 @@
 //! that the backlog lasts. At the highest rate a step removes as many keys as there were rows
 //! written for it, so writers cannot outrun it.
 //!
+//! The groups of a node take [`Turns`] for the steps of their timers, so that many groups with a
+//! backlog delay clients no more than one does. The steps that writes add need no turn.
+//!
 //! The pause stays at its maximum while the group's commits or the node's storage are behind. The
 //! work is listed in replicated indexes, so a new leader continues it.
 
 use super::maintenance::EXPIRE_BATCH;
+use flotilla_base::threads::Turns;
 use std::time::{Duration, Instant};
 
 /// The pause between steps when a backlog begins.
 pub(crate) const PAUSE_MAX: Duration = Duration::from_millis(20);
 const DOUBLING_INTERVAL: Duration = Duration::from_millis(500);
 const DOUBLINGS_MAX: u32 = 4;
+/// The keys that a step removes while few rows are written. A client waits for about two steps.
+pub(super) const EXPIRE_BATCH_MIN: usize = EXPIRE_BATCH / 2;
 /// The written rows that add a step when a backlog begins.
 const ROWS_PER_STEP_MAX: usize = EXPIRE_BATCH << DOUBLINGS_MAX;
 /// The most steps that queued work waits for. Written rows beyond that are forgotten.
@@ -34,12 +40,15 @@ pub(crate) struct Pacing {
     doublings: u32,
     /// Rows that were written before the last step, and that no step has made up for.
     debt_rows: usize,
+    /// When the timer may take the next step of a backlog.
+    turn: Option<Instant>,
 }
 
 impl Pacing {
     /// Records a step that began at `now`, after `written` rows since the previous one.
     pub(crate) fn stepped(&mut self, now: Instant, took: Duration, written: usize, more: bool) {
         (self.last_step, self.last_took) = (Some(now), took);
+        self.turn.take_if(|turn| *turn <= now || !more);
         if !more {
             (self.backlog_since, self.doublings, self.debt_rows) = (None, 0, 0);
             return;
@@ -58,6 +67,11 @@ impl Pacing {
         ROWS_PER_STEP_MAX >> self.doublings
     }
 
+    /// How many expired keys a step may remove, after `written` rows since the last one.
+    pub(crate) fn keys_to_expire(&self, written: usize) -> usize {
+        (self.debt_rows + written).clamp(EXPIRE_BATCH_MIN, EXPIRE_BATCH)
+    }
+
     /// Whether a step must run before further work, after `written` rows since the last one.
     pub(crate) fn is_owed(&self, now: Instant, written: usize) -> bool {
         self.debt_rows + written >= self.rows_per_step()
@@ -67,8 +81,21 @@ impl Pacing {
 
     /// The timer's pause during a backlog. Up to [`PAUSE_MAX`], it is at least as long as the last
     /// step, which leaves half of the thread to others.
-    pub(crate) fn pause(&self) -> Duration {
+    fn pause(&self) -> Duration {
         (PAUSE_MAX / (1 << self.doublings)).max(self.last_took).min(PAUSE_MAX)
+    }
+
+    /// The time until the timer's next step of a backlog. Books a turn for it, if it has none.
+    pub(crate) fn next_turn(&mut self, turns: &Turns, now: Instant) -> Duration {
+        let (earliest, length) = (now + self.pause(), 2 * self.last_took.min(PAUSE_MAX));
+        let turn = self.turn.get_or_insert_with(|| turns.book(earliest, length));
+        // A turn has passed if the group could take no step then.
+        turn.checked_duration_since(now).unwrap_or(PAUSE_MAX)
+    }
+
+    /// Whether the backlog must be left alone now, after `written` rows since the last step.
+    pub(crate) fn waits_for_turn(&self, now: Instant, written: usize) -> bool {
+        self.turn.is_some_and(|turn| now < turn) && !self.is_owed(now, written)
     }
 }
 
@@ -93,6 +120,44 @@ mod tests {
         assert_eq!(pause_us(60_002, MS * 90, true), 20_000);
         pause_us(60_003, MS, false);
         assert_eq!(pause_us(60_004, MS, true), 20_000, "the next backlog starts slowly");
+    }
+
+    #[test]
+    fn groups_with_a_backlog_together_leave_half_of_a_thread() {
+        let (turns, start) = (Turns::new(2), Instant::now());
+        let mut groups = [(); 8].map(|()| (start, Pacing::default(), 0));
+        while let Some((now, pacing, steps)) = groups.iter_mut().min_by_key(|it| it.0)
+            && *now < start + MS * 16_000
+        {
+            assert!(!pacing.waits_for_turn(*now, 0));
+            pacing.stepped(*now, MS * 10, 0, true);
+            *now += MS * 10;
+            *now += pacing.next_turn(&turns, *now);
+            *steps += 1;
+        }
+        assert!(groups.iter().all(|it| (99..=101).contains(&it.2)), "{groups:?}");
+    }
+
+    #[test]
+    fn a_group_that_waits_for_its_turn_expires_keys_only_for_its_writes() {
+        let (mut solo, turns) = (Solo::new(false), Turns::new(1));
+        for key in 0..4 * EXPIRE_BATCH {
+            solo.line(&format!("SET {key} v PX 1"));
+        }
+        solo.wall_ms += 10;
+        let left_after_step = |solo: &mut Solo| {
+            let clock = solo.clock();
+            solo.leader.housekeep(&solo.rows, clock).unwrap();
+            solo.leader.maintenance.pacing.next_turn(&turns, clock.now);
+            solo.land();
+            solo.rows.keys().filter(|row| row[0] == keys::HEAD).count() / EXPIRE_BATCH_MIN
+        };
+        turns.book(solo.clock().now, MS * 1000);
+        assert_eq!([left_after_step(&mut solo), left_after_step(&mut solo)], [6, 6]);
+        solo.leader.run.rows_written = ROWS_PER_STEP_MAX;
+        assert_eq!([left_after_step(&mut solo), left_after_step(&mut solo)], [4, 4]);
+        solo.waited += MS * 1000;
+        assert_eq!(left_after_step(&mut solo), 3);
     }
 
     #[test]

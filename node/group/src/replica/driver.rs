@@ -23,6 +23,7 @@ use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::replica::stall::{self, UNKNOWN_AFTER};
 use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use flotilla_base::clock;
+use flotilla_base::threads::Turns;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::{FrozenRows, TabletRows, UnsettledRows};
 use flotilla_eval::large_writes::StepLimits;
@@ -154,8 +155,8 @@ impl Evaluator {
         }
     }
 
-    /// Runs until the group's handle is dropped.
-    pub(crate) async fn drive(mut self) {
+    /// Runs until the group's handle is dropped. `turns` is shared by the node's groups.
+    pub(crate) async fn drive(mut self, turns: Arc<Turns>) {
         let mut housekeeping = tokio::time::interval(HOUSEKEEPING_INTERVAL);
         housekeeping.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -191,7 +192,7 @@ impl Evaluator {
                 }
                 () = std::future::ready(()), if owes => {
                     self.housekeep().await;
-                    if let Some(interval) = self.housekeeping_interval() {
+                    if let Some(interval) = self.housekeeping_interval(&turns) {
                         housekeeping.reset_after(interval);
                     }
                     tokio::task::yield_now().await;
@@ -209,7 +210,7 @@ impl Evaluator {
                 },
                 _ = housekeeping.tick(), if self.leader.is_some() && is_serving => {
                     self.housekeep().await;
-                    if let Some(interval) = self.housekeeping_interval() {
+                    if let Some(interval) = self.housekeeping_interval(&turns) {
                         housekeeping.reset_after(interval);
                     }
                 }
@@ -378,13 +379,16 @@ impl Evaluator {
     }
 
     /// The time until the next maintenance, unless it is the usual one.
-    fn housekeeping_interval(&self) -> Option<Duration> {
-        // Faster steps must not take the last entries in flight, or outrun a throttled engine.
-        if let Some(leader) = self.leader.as_ref().filter(|leader| leader.maintenance.pressing)
-            && !leader.run.is_half_full()
-            && self.paused_until.is_none()
-        {
-            return Some(leader.maintenance.pacing.pause());
+    fn housekeeping_interval(&mut self, turns: &Turns) -> Option<Duration> {
+        if let Some(leader) = self.leader.as_mut().filter(|leader| leader.maintenance.pressing) {
+            let turn = leader.maintenance.pacing.next_turn(turns, Instant::now());
+            // Faster steps must not take the last entries in flight, or outrun a throttled engine.
+            if !leader.run.is_half_full() && self.paused_until.is_none() {
+                return Some(turn.min(match leader.maintenance.indexing {
+                    true => HOUSEKEEPING_INTERVAL_PRESSED,
+                    false => HOUSEKEEPING_INTERVAL,
+                }));
+            }
         }
         let maintenance = self.leader.as_ref().map(|leader| &leader.maintenance);
         if maintenance.is_some_and(|maintenance| maintenance.pressing || maintenance.indexing) {

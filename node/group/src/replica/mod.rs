@@ -198,7 +198,7 @@ impl Group {
         let snapshot_refused = evaluator.snapshot_refused.clone();
         let old_values = evaluator.old_values.clone();
         let split_order = evaluator.split_order.clone();
-        workers.spawn(evaluator.drive());
+        workers.spawn(evaluator.drive(workers.turns().clone()));
         let status = raft.watch();
         let scans = ScanCache::default();
         Arc::new(Group {
