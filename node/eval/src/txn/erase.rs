@@ -23,7 +23,10 @@ impl Txn<'_> {
         if let Some(ty) = key.head.ty().filter(|ty| ty.has_elements()) {
             let few = key.head.count.is_some_and(|count| count.live <= FEW_ELEMENTS);
             match few.then(|| self.few_rows(key, ty)).flatten() {
-                Some(rows) => rows.into_iter().for_each(|row| self.drop_row(row)),
+                Some(rows) => {
+                    rows.last().inspect(|element| self.view.forget_collection(element));
+                    rows.into_iter().for_each(|row| self.drop_row(row));
+                }
                 None => self.delete_ranges(key, ty),
             }
             self.wrote = true;
@@ -57,7 +60,7 @@ impl Txn<'_> {
         };
         let (order, prefix) = (order_of(key, ty), all.start.len() + 1);
         let (mut rows, mut bytes) = (Vec::new(), 0);
-        for row in self.view.scan_collection(all.clone(), all, false, None) {
+        for row in self.view.scan_to_delete(all, keys::elements_of_type(key.slot, &key.name, ty)) {
             let (row, value) = row.ok()?;
             bytes += row.len() + value.len();
             if bytes > most {

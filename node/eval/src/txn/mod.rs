@@ -592,16 +592,18 @@ impl<'a> Txn<'a> {
     /// in a synced one, tombstones of elements may exist without their key's metadata.
     fn start_collection(&mut self, key: &mut Key, ty: Type) {
         key.is_new = true;
-        if !ty.has_order() {
-            return;
+        if matches!(ty, Type::List | Type::Hash | Type::Stream) {
+            self.view.assume_empty(keys::elements_of_type(key.slot, &key.name, ty));
         }
-        let [entries, blocks] = order_of(key, ty).all();
-        let scanned_by_writes = match ty {
-            Type::List => [Some(entries), Some(blocks)],
-            Type::Stream => [Some(entries), Some(keys::elements_of_type(key.slot, &key.name, ty))],
-            Type::String | Type::Hash | Type::Set | Type::SortedSet => [None, Some(blocks)],
-        };
-        scanned_by_writes.into_iter().flatten().for_each(|range| self.view.assume_empty(range));
+        if ty.has_order() {
+            let [entries, blocks] = order_of(key, ty).all();
+            if matches!(ty, Type::List | Type::Stream) {
+                self.view.assume_empty(entries);
+            }
+            if ty != Type::Stream {
+                self.view.assume_empty(blocks);
+            }
+        }
     }
 
     /// An emptied key keeps its expiry register, and a created one must not inherit it.

@@ -297,6 +297,7 @@ impl Leader {
         let mut view = View::new(rows, &mut self.run.overlay);
         view.reserve(bytes.saturating_sub(batch.bytes()));
         batch.write_to(&mut view);
+        view.adopt_ranges(&mut draft.overlay);
         self.run.overlay.watches.adopt(std::mem::take(&mut draft.overlay.watches));
         Ok(())
     }

@@ -537,7 +537,7 @@ impl<'a> View<'a> {
 /// Lets a view be the base of a *draft*: a second overlay, whose writes may still be discarded.
 impl Rows for View<'_> {
     fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
-        View::get(self, key)
+        self.get_for_draft(key)
     }
 
     fn scan<'a>(&'a self, range: Range<Bytes>, reverse: bool) -> RowIter<'a> {

@@ -75,3 +75,18 @@ fn common_writes_keep_their_lookups_and_iterators() {
     }
     assert!(found.is_empty(), "lookups and iterators have changed:\n{}", found.join("\n"));
 }
+
+#[test]
+fn a_recent_hash_or_list_needs_no_iterator_until_it_is_large() {
+    for (write, scan) in [("HSET k f# v", "DEL k"), ("RPUSH k v#", "LREM k 0 v3")] {
+        for (elements, is_cached) in [(20, true), (200, false)] {
+            let mut world = World::new(1, false);
+            world.at(100);
+            (0..elements).for_each(|number| _ = run(&mut world, write, number));
+            let calls =
+                run(&mut world, if write.starts_with('H') { "HDEL k none" } else { scan }, 0);
+            assert_eq!(calls.lookups + calls.iterators == 1, is_cached, "{write}: {calls:?}");
+            assert!(!is_cached || run(&mut world, scan, 0).iterators == 0, "{scan}");
+        }
+    }
+}

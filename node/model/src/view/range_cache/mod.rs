@@ -3,7 +3,8 @@
 //! of such a write.
 //!
 //! The cache holds *segments*: ranges in which it knows every row. Scans fill it, and it answers
-//! later scans and point reads. It covers the indexes of collections, and the elements of streams.
+//! later scans and point reads. It covers the indexes of collections, and the elements of streams,
+//! short lists and small hashes.
 //!
 //! Invariant: a segment equals what the view shows in its range. Every write of a group passes
 //! through the overlay, which updates the segment, and a new leader starts with a new overlay. With
@@ -11,7 +12,8 @@
 //!
 //! A rollback or range delete drops what the cache knows of that key. A key that is not cached
 //! costs its next write one iterator per range. Only in an unsynced namespace does a new key need
-//! no iterator, and no lookup of its elements.
+//! no iterator, and no lookup of its elements. That includes the keys that a transaction or a script
+//! creates.
 //!
 //! The leaders of a node that use the cache share a fifth of `storage.row_cache_bytes` in equal
 //! parts, and evict the keys that were not read recently. The blocks of one key may take half of a
@@ -39,6 +41,12 @@ const COLLECTION_OVERHEAD_BYTES: usize = 192;
 /// The limit for one collection: about 250 short rows. Blocks of ranks are exempt, since a write
 /// may need any of them.
 const COLLECTION_BYTES_MAX: usize = 64 << 10;
+/// The elements of a list or a hash are dropped when they take more segments than this. A large one
+/// is rarely scanned, so updating them would only slow its writes.
+const SMALL_SEGMENTS_MAX: usize = 128;
+/// After this many new lists and hashes without a scan of any, the elements of further ones are not
+/// cached. Caching them costs their writes a tenth more.
+const UNSCANNED_MAX: usize = 16_384;
 /// With debug assertions, one answer in this many is compared with the rows.
 const CHECKED_ONE_IN: u32 = 16;
 
@@ -62,13 +70,20 @@ impl RangeCacheBudget {
 fn cached_prefix(row: &[u8]) -> Option<usize> {
     match *row.first()? {
         ORDER | BLOCK | FIELD_EXPIRY => keys::collection_prefix(row),
-        ELEMENT => keys::collection_prefix(row).filter(|&prefix| is_of_stream(row, prefix)),
+        ELEMENT => keys::collection_prefix(row)
+            .filter(|&prefix| is_of_stream(row, prefix) || is_cached_while_small(row, prefix)),
         _ => None,
     }
 }
 
 fn is_of_stream(row: &[u8], prefix: usize) -> bool {
     row.get(prefix) == Some(&Type::Stream.number())
+}
+
+/// Whether a row is an element of a list or a hash.
+fn is_cached_while_small(row: &[u8], prefix: usize) -> bool {
+    let types = [Type::List.number(), Type::Hash.number()];
+    row[0] == ELEMENT && row.get(prefix).is_some_and(|ty| types.contains(ty))
 }
 
 /// As [`cached_prefix`], for a range that must lie within one collection.
@@ -96,6 +111,8 @@ pub(super) struct RangeCache {
     /// The prefixes of all collections, in the order in which the eviction (CLOCK) visits them.
     eviction_order: VecDeque<Bytes>,
     bytes: usize,
+    /// The lists and hashes that were created since the elements of one were last scanned.
+    unscanned: usize,
     /// Without a budget, scans do not fill the cache.
     budget: Option<Arc<RangeCacheBudget>>,
     /// The entry that last lowered a key tombstone, until storage has it.
@@ -147,7 +164,9 @@ impl RangeCache {
         let before = segments.bytes();
         change(segments);
         let own_limit = if is_of_ranks(row, prefix) { limit } else { COLLECTION_BYTES_MAX };
-        if segments.bytes() > own_limit.min(limit / 2) {
+        if segments.len() > SMALL_SEGMENTS_MAX && is_cached_while_small(row, prefix) {
+            *segments = Segments::default();
+        } else if segments.bytes() > own_limit.min(limit / 2) {
             segments.halve();
         }
         self.bytes = self.bytes - before + segments.bytes();
@@ -168,6 +187,29 @@ impl RangeCache {
             self.bytes += prefix + COLLECTION_OVERHEAD_BYTES;
         }
         self.change(row, prefix, change);
+    }
+
+    /// As [`RangeCache::fill`], for a key that has just been created.
+    fn fill_new(&mut self, row: &[u8], prefix: usize, change: impl FnOnce(&mut Segments)) {
+        let is_small = is_cached_while_small(row, prefix);
+        self.unscanned += usize::from(is_small);
+        if !is_small || self.unscanned <= UNSCANNED_MAX {
+            self.fill(row, prefix, change);
+        }
+    }
+
+    /// Takes over what a draft knows, once all of its writes have passed through this cache.
+    pub(super) fn adopt(&mut self, draft: &mut RangeCache) {
+        for prefix in &draft.eviction_order {
+            let Some(Collection { segments, .. }) = draft.collections.remove(prefix) else {
+                continue;
+            };
+            // Its first row tells the collection's type, and with it the limit.
+            if let Some(row) = segments.start().cloned() {
+                self.fill_new(&row, prefix.len(), |known| *known = segments);
+            }
+        }
+        draft.clear();
     }
 
     /// Evicts collections until the cache fits its part of the budget.

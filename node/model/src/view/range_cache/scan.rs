@@ -1,11 +1,11 @@
 //! Reads through the range cache, and what they add to it.
 
 use super::segments::{Coverage, Next, fits};
-use super::{cached_prefix, cached_prefix_of, is_of_ranks};
+use super::{cached_prefix, cached_prefix_of, is_cached_while_small, is_of_ranks};
 use crate::keys::behind;
 use crate::view::gaps::is_cacheable;
 use crate::view::hidden::HiddenRows;
-use crate::view::{Row, RowIter, View};
+use crate::view::{Overlay, Row, RowIter, View};
 use bytes::Bytes;
 use std::io;
 use std::iter::Fuse;
@@ -32,6 +32,35 @@ impl View<'_> {
         Some(value)
     }
 
+    /// As [`View::get`], and caches that a field is missing. Scripts ask for the same ones again and
+    /// again, and storage does not cache that for a leader.
+    pub(in crate::view) fn get_for_draft(&self, row: &[u8]) -> io::Result<Option<Bytes>> {
+        if let Some(value) = self.get_pending(row).or_else(|| self.cached(row)) {
+            return Ok(value);
+        }
+        let value = self.rows.get(row)?;
+        let mut cache = self.overlay.ranges.borrow_mut();
+        if value.is_none()
+            && cache.budget.is_some()
+            && let Some(prefix) = cached_prefix(row).filter(|&it| is_cached_while_small(row, it))
+            && fits(row, &[])
+        {
+            let range = Bytes::copy_from_slice(row)..behind(row);
+            cache.fill(row, prefix, |segments| segments.learn(range, Vec::new(), Coverage::All));
+        }
+        Ok(value)
+    }
+
+    /// As [`View::scan_collection`] for rows that are about to be deleted: a collection that is not
+    /// cached stays so.
+    pub fn scan_to_delete(&self, all: Range<Bytes>, part: Range<Bytes>) -> RowIter<'_> {
+        let is_cached = |name| self.overlay.ranges.borrow().collections.contains_key(&name);
+        match self.cached_name(&part).is_some_and(is_cached) {
+            true => self.scan_collection(all, part, false, None),
+            false => self.scan_stored(all, part, false, None),
+        }
+    }
+
     /// See [`Rows::scan_collection`](crate::view::Rows::scan_collection).
     pub fn scan_collection(
         &self,
@@ -55,13 +84,17 @@ impl View<'_> {
         Box::new(Scan { view: self, name, all, left: part, reverse, hidden: None, stored: None })
     }
 
-    /// The prefix of the collection that a range belongs to, if the cache may know it.
+    /// The prefix of the collection that a scan belongs to, if the cache may know it.
     fn cached_name(&self, range: &Range<Bytes>) -> Option<Bytes> {
-        let cache = self.overlay.ranges.borrow();
+        let mut cache = self.overlay.ranges.borrow_mut();
         if cache.budget.is_none() && cache.collections.is_empty() {
             return None;
         }
-        Some(range.start.slice(..cached_prefix_of(range)?))
+        let prefix = cached_prefix_of(range)?;
+        if is_cached_while_small(&range.start, prefix) {
+            cache.unscanned = 0;
+        }
+        Some(range.start.slice(..prefix))
     }
 
     fn scan_stored(
@@ -88,7 +121,18 @@ impl View<'_> {
         }
         let start = range.start.clone();
         let cache = self.overlay.ranges.get_mut();
-        cache.fill(&start, prefix, |segments| segments.learn(range, Vec::new(), Coverage::All));
+        cache.fill_new(&start, prefix, |it| it.learn(range, Vec::new(), Coverage::All));
+    }
+
+    /// Drops what the cache knows of a row's collection, which is cheaper than deleting each row.
+    pub fn forget_collection(&mut self, row: &[u8]) {
+        self.overlay.ranges.get_mut().forget(row);
+    }
+
+    /// Takes over what a draft on this view knows about the keys that it created. All of the
+    /// draft's writes must have been written to this view.
+    pub fn adopt_ranges(&mut self, draft: &mut Overlay) {
+        self.overlay.ranges.get_mut().adopt(draft.ranges.get_mut());
     }
 
     /// Must be called when the current entry lowers a key tombstone, so that hidden rows return.

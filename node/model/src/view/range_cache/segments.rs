@@ -73,6 +73,15 @@ impl Segments {
         self.bytes + self.segments.capacity() * size_of::<Segment>()
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.segments.len()
+    }
+
+    /// Where the first segment starts.
+    pub(super) fn start(&self) -> Option<&Bytes> {
+        self.segments.front().map(|segment| &segment.range.start)
+    }
+
     /// Whether segments were dropped for lack of space.
     pub(super) fn was_halved(&self) -> bool {
         self.was_halved

@@ -182,6 +182,47 @@ fn an_emptied_queue_gives_its_memory_back() {
 }
 
 #[test]
+fn a_leader_keeps_what_its_drafts_have_learned() {
+    let (mut storage, mut overlay) = (Storage::default(), leader(&RangeCacheBudget::new(1 << 20)));
+    let field = |key: &[u8], name: &[u8]| keys::element(Slot(1), key, Type::Hash, name);
+    let fields = keys::elements_of_type(Slot(1), b"new", Type::Hash);
+    let (mut below, mut draft) = (View::new(&storage, &mut overlay), Overlay::new());
+    draft.begin(1);
+    let mut view = View::new(&below, &mut draft);
+    view.assume_empty(fields.clone());
+    view.put(field(b"new", b"f"), Bytes::new(), Parts::NONE);
+    assert_eq!(view.get(&field(b"old", b"f")).unwrap(), None);
+    draft.finish().write_to(&mut below);
+    below.adopt_ranges(&mut draft);
+    overlay.finish().apply_to(&mut storage.rows);
+    overlay.retire(1);
+    overlay.begin(2);
+
+    let mut view = View::new(&storage, &mut overlay);
+    let found = Vec::from_iter(view.scan_to_delete(fields.clone(), fields).flatten());
+    assert_eq!((found, storage.scans.get()), (vec![(field(b"new", b"f"), Bytes::new())], 0));
+    assert_eq!(view.cached(&field(b"old", b"f")), Some(None));
+    view.put(field(b"old", b"f"), Bytes::new(), Parts::NONE);
+    assert_eq!(view.cached(&field(b"old", b"f")), Some(Some(Bytes::new())));
+    assert_eq!(view.cached(&field(b"old", b"g")), None);
+}
+
+#[test]
+fn new_hashes_are_cached_only_while_some_are_scanned() {
+    let (storage, mut overlay) = (Storage::default(), leader(&RangeCacheBudget::new(1 << 30)));
+    let mut view = View::new(&storage, &mut overlay);
+    let fields = |key: usize| keys::elements_of_type(Slot(1), &key.to_be_bytes(), Type::Hash);
+    let create = |view: &mut View<'_>, key| {
+        view.assume_empty(fields(key));
+        view.cached(&fields(key).start).is_some()
+    };
+    assert!((0..UNSCANNED_MAX).all(|key| create(&mut view, key)));
+    assert!(!create(&mut view, UNSCANNED_MAX));
+    assert_eq!(view.scan_to_delete(fields(0), fields(0)).count(), 0);
+    assert!(create(&mut view, UNSCANNED_MAX + 1));
+}
+
+#[test]
 fn leaders_share_the_budget() {
     const BYTES: usize = 100_000;
     let (storage, budget) = (Storage::default(), RangeCacheBudget::new(BYTES));
