@@ -13,6 +13,7 @@
 
 mod control;
 mod digest;
+mod host;
 mod limits;
 mod pool;
 mod shebang;
@@ -37,8 +38,9 @@ pub use compile::check_script;
 pub use control::{CallKind, Control, TimeLimit};
 pub use digest::Digest;
 pub use heap::after_large_call;
+pub use host::Host;
 pub use library::{FunctionInfo, Library};
 pub use libs::REDIS_VERSION;
 pub use limits::Stop;
-pub use sandbox::{Host, Invocation, Sandbox};
+pub use sandbox::{Invocation, Sandbox};
 pub use shebang::{ScriptFlags, is_read_only_script};

@@ -23,6 +23,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A call can be killed once it has run for this long, so that a kill spares ordinary scripts.
 const KILLABLE_AFTER: Duration = Duration::from_millis(100);
 
+/// A call with a shorter time limit reads its CPU time at its start. Any other does so at its first
+/// poll, and counts the time until then as computed.
+const EXACT_TIME_MAX: Duration = POLL_INTERVAL.saturating_mul(10);
+/// In place of a CPU time that was not read.
+const UNREAD: u64 = u64::MAX;
+
 /// Library functions read the clock after this much work. One unit is about one byte or one step.
 const WORK_PER_CHECK: usize = 16 << 10;
 /// The work of converting one value, apart from its bytes.
@@ -102,8 +108,11 @@ pub(crate) struct Budget {
     epoch: Instant,
     /// When to call [`Budget::poll`], in nanoseconds since `epoch`.
     poll_ns: AtomicU64,
-    /// In nanoseconds of the CPU time of the call's thread.
-    deadline_ns: AtomicU64,
+    /// When the call began, in nanoseconds of its thread's CPU time, or [`UNREAD`].
+    began_ns: AtomicU64,
+    /// How long it may compute, and how long its slowest command took, in nanoseconds.
+    time_max_ns: AtomicU64,
+    slowest_ns: AtomicU64,
     /// How long the call may wait for memory in all, and how long it has, in nanoseconds.
     wait_max_ns: AtomicU64,
     waited_ns: AtomicU64,
@@ -126,7 +135,9 @@ impl Budget {
         let budget = Budget {
             epoch: Instant::now(),
             poll_ns: 0.into(),
-            deadline_ns: 0.into(),
+            began_ns: 0.into(),
+            time_max_ns: 0.into(),
+            slowest_ns: 0.into(),
             wait_max_ns: 0.into(),
             waited_ns: 0.into(),
             work: 0.into(),
@@ -139,7 +150,10 @@ impl Budget {
 
     /// Starts the next call, on this thread.
     pub(crate) fn restart(&self, time: Duration) {
-        self.deadline_ns.store((cpu_time() + time).as_nanos() as u64, Relaxed);
+        let began_ns = if time < EXACT_TIME_MAX { cpu_time().as_nanos() as u64 } else { UNREAD };
+        self.began_ns.store(began_ns, Relaxed);
+        self.time_max_ns.store(time.as_nanos() as u64, Relaxed);
+        self.slowest_ns.store(0, Relaxed);
         self.poll_within(time);
         self.limit_wait(time);
         self.waited_ns.store(0, Relaxed);
@@ -211,15 +225,25 @@ impl Budget {
                 self.stop(Stop::Killed);
             }
         }
-        match Duration::from_nanos(self.deadline_ns.load(Relaxed)).checked_sub(cpu_time()) {
-            Some(left) => self.poll_within(left),
+        let (now_ns, slowest_ns) = (cpu_time().as_nanos() as u64, self.slowest_ns.load(Relaxed));
+        if self.began_ns.load(Relaxed) == UNREAD {
+            let passed_ns = POLL_INTERVAL.as_nanos() as u64 + slowest_ns;
+            self.began_ns.store(now_ns.saturating_sub(passed_ns), Relaxed);
+        }
+        let used_ns = now_ns.saturating_sub(self.began_ns.load(Relaxed)).saturating_sub(slowest_ns);
+        match self.time_max_ns.load(Relaxed).checked_sub(used_ns) {
+            Some(left_ns) => self.poll_within(Duration::from_nanos(left_ns)),
             None => _ = self.stop(Stop::Time),
         }
     }
 
-    /// Moves the deadline.
-    pub(crate) fn extend(&self, time: Duration) {
-        self.deadline_ns.fetch_add(time.as_nanos() as u64, Relaxed);
+    /// Runs a command of the call. The slowest one does not count, because it would take as long
+    /// outside a script.
+    pub(crate) fn command<T>(&self, run: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let result = run();
+        self.slowest_ns.fetch_max(began.elapsed().as_nanos() as u64, Relaxed);
+        result
     }
 
     /// Ends the call, and returns the first reason that was given for it.

@@ -12,9 +12,10 @@ use crate::control::{CallKind, Control, TimeLimit};
 use crate::convert::{ToReply, strings};
 use crate::digest::Digest;
 use crate::heap::{Charging, Heap};
+use crate::host::{Host, with_host};
 use crate::library::{Library, Registry};
 use crate::libs;
-use crate::libs::redis::{Exchange, Session};
+use crate::libs::redis::Session;
 use crate::limits::{LOAD_TIME_MAX, MEMORY_BYTES_MAX, Stop};
 use crate::native::{
     Call, Failure, Module, Native, PRELUDE_NAME, Shared, caught, position, root_cause, type_name,
@@ -29,7 +30,7 @@ use std::collections::HashMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The text of the compiled chunks that a sandbox keeps. Beyond it, all of them are dropped.
 const CACHE_BYTES_MAX: usize = 4 << 20;
@@ -41,17 +42,6 @@ const IDLE_HEAP_BYTES_MAX: usize = 1 << 20;
 const HEAP_PER_TEXT_BYTE: usize = 6;
 /// The longest error message of a script. The rest is cut off.
 const ERROR_BYTES_MAX: usize = 1 << 20;
-
-/// Executes the commands of a script.
-pub trait Host {
-    /// Executes a command. An error of the command is a reply; `None` ends the call with
-    /// [`Stop::Host`].
-    fn call(&mut self, args: Vec<Bytes>) -> Option<Reply>;
-
-    /// Whether the caller's rights allow a command, for `redis.acl_check_cmd`. `None` if there is
-    /// no such command.
-    fn is_allowed(&mut self, args: Vec<Bytes>) -> Option<bool>;
-}
 
 /// The input of one call.
 #[derive(Debug, Clone, Copy)]
@@ -297,34 +287,9 @@ impl Sandbox {
         let (lua, budget) = (&self.lua, &self.shared.budget);
         let input =
             (strings(lua, budget, invocation.keys)?, strings(lua, budget, invocation.args)?);
-        let mut slowest = Duration::ZERO;
-        let value = lua.scope(|scope| {
-            let serve = scope.create_function_mut(|_, ()| {
-                let began = Instant::now();
-                self.serve(host);
-                // One large command would take as long outside a script.
-                let excess = began.elapsed().saturating_sub(slowest);
-                budget.extend(excess);
-                slowest += excess;
-                Ok(())
-            })?;
-            self.session.lock().host = Some(serve);
-            let value = self.enter(entry, function, Some(input));
-            self.session.lock().host = None;
-            Ok(value)
-        })??;
+        let value = with_host(host, || self.enter(entry, function, Some(input)))?;
         let protocol = self.session.lock().protocol;
         ToReply::convert(budget, protocol, &value)
-    }
-
-    /// Answers the request that the `redis` library has left in the session.
-    fn serve(&self, host: &mut dyn Host) {
-        let mut session = self.session.lock();
-        session.exchange = match std::mem::take(&mut session.exchange) {
-            Exchange::Call(args) => host.call(args).map_or(Exchange::None, Exchange::Reply),
-            Exchange::Check(args) => Exchange::Allowed(host.is_allowed(args)),
-            other => other,
-        };
     }
 
     fn enter(

@@ -138,7 +138,9 @@ impl Leader {
         draft: &mut Draft,
         sandbox: &mut Sandbox,
     ) -> io::Result<Ended> {
-        let (began, time_limit) = (cpu_time(), self.scripts.time_limit.duration());
+        // Reading the CPU time is a system call, and only a transaction adds it up.
+        let began = draft.is_transaction.then(cpu_time);
+        let time_limit = self.scripts.time_limit.duration();
         // A short script can end before it first checks its time.
         if draft.script_time >= time_limit {
             return Ok(Ended::Stopped(Stop::Time.reply(time_limit)));
@@ -197,8 +199,10 @@ impl Leader {
         if !sandbox.waited().is_zero() {
             metrics::counter!("flotilla_scripts_waited_total").increment(1);
         }
-        // With the wait, so that a transaction of many scripts cannot wait that long for each.
-        draft.script_time += cpu_time().saturating_sub(began) + sandbox.waited();
+        if let Some(began) = began {
+            // With the wait, so that a transaction of many scripts cannot wait that long for each.
+            draft.script_time += cpu_time().saturating_sub(began) + sandbox.waited();
+        }
         Ok(ended)
     }
 }

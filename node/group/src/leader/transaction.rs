@@ -59,7 +59,8 @@ pub(super) struct Draft {
     ticks: bool,
     /// The slot of its first key, which in a synced namespace may be the only one.
     pub(super) slot: Option<Slot>,
-    /// The CPU time of its scripts. They share one time limit.
+    pub(super) is_transaction: bool,
+    /// The CPU time of a transaction's scripts. They share one time limit.
     pub(super) script_time: Duration,
 }
 
@@ -77,6 +78,7 @@ impl Draft {
             stamps: None,
             ticks: false,
             slot: None,
+            is_transaction: false,
             script_time: Duration::ZERO,
         }
     }
@@ -235,7 +237,7 @@ impl Leader {
     ) -> io::Result<Drafted> {
         let now_ms = self.run.clock_at(clock.wall_ms).ms();
         let unchanged = |watch: &Watch| self.run.is_unchanged(watch, now_ms);
-        let mut draft = self.begin_draft();
+        let mut draft = Draft { is_transaction: true, ..self.begin_draft() };
         let reply = match transaction.watches.iter().all(unchanged) {
             true => self.execute_transaction(rows, clock, transaction, &mut draft)?,
             false => {

@@ -1,17 +1,14 @@
-//! The `redis` library.
-//!
-//! Its functions live as long as the sandbox, but the host is borrowed for one call. A function
-//! therefore leaves its request in the [`Session`] and calls the session's `host`, which replaces
-//! the request with the answer. The session is never locked while Lua runs.
+//! The `redis` library. Its [`Session`] is never locked while Lua runs.
 
 use crate::convert::{ToLua, command_args};
 use crate::digest::Digest;
+use crate::host::{self, Host};
 use crate::library::{Registry, registration};
 use crate::limits::Stop;
 use crate::native::{Call, Failure, Module, Native, Shared, field, number_of};
 use bytes::Bytes;
 use flotilla_protocol::resp::{Protocol, Reply};
-use mlua::{Function, Lua, Table, Value};
+use mlua::{Lua, Table, Value};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -38,25 +35,11 @@ const CONSTANTS: [(&str, u32); 10] = [
     ("REDIS_VERSION_NUM", REDIS_VERSION_NUM),
 ];
 
-/// A request to the host, or its answer.
-#[derive(Default)]
-pub(crate) enum Exchange {
-    #[default]
-    None,
-    Call(Vec<Bytes>),
-    Check(Vec<Bytes>),
-    Reply(Reply),
-    Allowed(Option<bool>),
-}
-
 /// The library's state.
 #[derive(Default)]
 pub(crate) struct Session {
     /// The protocol that `redis.setresp` chose.
     pub(crate) protocol: Protocol,
-    /// Set while a script or a function runs.
-    pub(crate) host: Option<Function>,
-    pub(crate) exchange: Exchange,
     /// Set while a library's own code runs.
     pub(crate) registry: Option<Registry>,
     /// When the current second of logging began, and its number of messages.
@@ -70,10 +53,9 @@ pub(super) fn open(
 ) -> mlua::Result<Table> {
     type Body = fn(&Call<'_>, &Mutex<Session>) -> Native<Value>;
     let module = Module::new(lua, shared)?;
-    let stateful: [(_, Body); 6] = [
+    let stateful: [(_, Body); 5] = [
         ("call", |call, session| command(call, session, true)),
         ("pcall", |call, session| command(call, session, false)),
-        ("acl_check_cmd", acl_check_cmd),
         ("setresp", setresp),
         ("log", log),
         ("register_function", register_function),
@@ -84,6 +66,7 @@ pub(super) fn open(
     }
     module.define("error_reply", |call| line_reply(call, "err", error_line))?;
     module.define("status_reply", |call| line_reply(call, "ok", <[u8]>::to_vec))?;
+    module.define("acl_check_cmd", acl_check_cmd)?;
     module.define("sha1hex", sha1hex)?;
     module.define("set_repl", set_repl)?;
     // The log holds effects in any case, and there is no debugger.
@@ -106,23 +89,16 @@ fn arguments(call: &Call<'_>) -> Native<Vec<Bytes>> {
     })
 }
 
-fn ask_host(call: &Call<'_>, session: &Mutex<Session>, request: Exchange) -> Native<Exchange> {
+fn ask_host<T>(call: &Call<'_>, ask: impl FnOnce(&mut dyn Host) -> T) -> Native<T> {
     call.budget().check()?;
-    let Some(host) = session.lock().host.clone() else {
-        return Err(Failure::reply("a library can call commands only inside its functions"));
-    };
-    session.lock().exchange = request;
-    host.call::<()>(())?;
-    Ok(std::mem::take(&mut session.lock().exchange))
+    let answer = call.budget().command(|| host::ask(ask));
+    answer.ok_or_else(|| Failure::reply("a library can call commands only inside its functions"))
 }
 
 /// `redis.call` if it `raises` errors, else `redis.pcall`.
 fn command(call: &Call<'_>, session: &Mutex<Session>, raises: bool) -> Native<Value> {
     let reply = match arguments(call) {
-        Ok(args) => match ask_host(call, session, Exchange::Call(args))? {
-            Exchange::Reply(reply) => reply,
-            _ => return Err(Stop::Host.into()),
-        },
+        Ok(args) => ask_host(call, |host| host.call(args))?.ok_or(Stop::Host)?,
         Err(Failure::Reply(line)) => Reply::error(line),
         Err(failure) => return Err(failure),
     };
@@ -133,11 +109,10 @@ fn command(call: &Call<'_>, session: &Mutex<Session>, raises: bool) -> Native<Va
     ToLua { lua: call.lua, budget: call.budget(), protocol }.value(&reply)
 }
 
-fn acl_check_cmd(call: &Call<'_>, session: &Mutex<Session>) -> Native<Value> {
-    match ask_host(call, session, Exchange::Check(arguments(call)?))? {
-        Exchange::Allowed(Some(allowed)) => Ok(Value::Boolean(allowed)),
-        _ => Err(Failure::reply("Invalid command passed to redis.acl_check_cmd()")),
-    }
+fn acl_check_cmd(call: &Call<'_>) -> Native<bool> {
+    let args = arguments(call)?;
+    let allowed = ask_host(call, |host| host.is_allowed(args))?;
+    allowed.ok_or_else(|| Failure::reply("Invalid command passed to redis.acl_check_cmd()"))
 }
 
 fn setresp(call: &Call<'_>, session: &Mutex<Session>) -> Native<Value> {
