@@ -80,7 +80,7 @@ pub struct Config {
     /// What `listen.cluster_resp` answers for, as in a node's file.
     #[serde(default, deserialize_with = "some_word")]
     pub cluster_port_keys: Option<ClusterPortKeys>,
-    /// Threads that run Raft. Default: a quarter of `threads`, and at least 1.
+    /// Threads that run Raft. Default: half of `threads`, and at least 1.
     #[serde(default, deserialize_with = "lenient::number")]
     pub raft_threads: Option<usize>,
     /// Threads that compact RocksDB's files. All nodes of a process share them, and the last to

@@ -3,13 +3,36 @@
 use crate::tls::expiry;
 use flotilla_topology::policy::FormatLevel;
 use metrics_exporter_prometheus::PrometheusHandle;
+use parking_lot::Mutex;
 use std::fmt::Write;
+use std::sync::Weak;
 
 /// Released names that break Prometheus' naming rules. Each has a successor.
 const DEPRECATED: [&str; 1] = ["flotilla_clock_ahead_ms"];
 
+/// Collects metrics on a hot path, and passes them to the recorder in batches.
+pub trait BufferedMetrics: Send + Sync {
+    /// Passes on all that was collected.
+    fn flush(&self);
+}
+
+static BUFFERED: Mutex<Vec<Weak<dyn BufferedMetrics>>> = Mutex::new(Vec::new());
+
+/// Flushes these metrics before each scrape, for as long as they exist.
+pub fn flush_before_scrapes(metrics: Weak<dyn BufferedMetrics>) {
+    let mut all = BUFFERED.lock();
+    all.retain(|metrics| metrics.strong_count() > 0);
+    all.push(metrics);
+}
+
+pub(crate) fn flush_buffered() {
+    let all = Vec::from_iter(BUFFERED.lock().iter().filter_map(Weak::upgrade));
+    all.iter().for_each(|metrics| metrics.flush());
+}
+
 /// All metrics of this process, in Prometheus' text format.
 pub(crate) fn render(recorder: &PrometheusHandle, with_deprecated: bool) -> String {
+    flush_buffered();
     expiry::update_metrics();
     let jump_ms = flotilla_base::clock::ignored_jump().map_or(0, |jump| jump.ahead_ms);
     metrics::gauge!("flotilla_clock_jump_ignored_seconds").set(jump_ms as f64 / 1e3);

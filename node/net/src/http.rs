@@ -8,6 +8,8 @@
 //! [`install_metrics`] must run before the first metric is used, because handles created earlier
 //! record nothing.
 
+pub use crate::exposition::{BufferedMetrics, flush_before_scrapes};
+
 use crate::exposition;
 use crate::tls::expiry;
 use axum::Router;
@@ -76,6 +78,7 @@ pub fn install_metrics() -> PrometheusHandle {
 /// Empties the histograms of [`install_metrics`] into their sums, if it was called. An HTTP port
 /// does that by itself; a process without one must, or their memory grows.
 pub fn drain_histograms() {
+    exposition::flush_buffered();
     METRICS.get().into_iter().for_each(PrometheusHandle::run_upkeep);
 }
 

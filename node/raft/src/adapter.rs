@@ -8,6 +8,7 @@ use crate::config::{C, RaftLogId, SnapshotMeta, StoredMembership};
 use crate::convert::{self, invalid};
 use crate::machine::{SnapshotCut, SnapshotReceiver, SnapshotSink, StateMachine};
 use crate::types::{Applied, Body, RaftRole};
+use flotilla_base::threads::TaskCpu;
 use flotilla_topology::ids::LogId;
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
@@ -61,6 +62,7 @@ pub(crate) type Snapshot = openraft::alias::SnapshotOf<C, SnapshotData>;
 pub(crate) struct Machine {
     // The mutex is never contended: one call ends before the next begins.
     inner: Arc<Mutex<Box<dyn StateMachine>>>,
+    cpu: Arc<Mutex<TaskCpu>>,
     progress: Arc<Progress>,
     /// Reports the applied position to the log.
     log: Box<dyn Fn(LogId) + Send + Sync>,
@@ -80,8 +82,9 @@ impl Machine {
             began: Notify::new(),
             follows: AtomicBool::new(false),
         });
+        let cpu = Arc::new(Mutex::new(TaskCpu::new("apply")));
         let machine =
-            Machine { inner: Arc::new(Mutex::new(inner)), progress: progress.clone(), log };
+            Machine { inner: Arc::new(Mutex::new(inner)), cpu, progress: progress.clone(), log };
         Ok((machine, progress, receiver))
     }
 
@@ -114,9 +117,13 @@ impl Machine {
         let takes_long = bytes > APPLY_INLINE_BYTES_MAX || self.inner.lock().may_wait(&entries);
         let outcomes = match takes_long {
             true => {
-                self.call(|inner| inner.make_room().and_then(|()| inner.apply(entries))).await?
+                let cpu = self.cpu.clone();
+                self.call(move |inner| {
+                    cpu.lock().run(|| inner.make_room().and_then(|()| inner.apply(entries)))
+                })
+                .await?
             }
-            false => self.inner.lock().apply(entries)?,
+            false => self.cpu.lock().run(|| self.inner.lock().apply(entries))?,
         };
         assert_eq!(outcomes.len(), count, "apply gives one outcome per entry");
         if let Some(term) = blank_term {

@@ -47,7 +47,7 @@ impl Settings {
         self.options.validate()
     }
 
-    /// `raft_threads`, or a quarter of `threads`. 0 means that Raft shares the first of them, which
+    /// `raft_threads`, or half of `threads`. 0 means that Raft shares the first of them, which
     /// is the default for one or two.
     pub fn raft_threads(&self) -> usize {
         self.options
@@ -95,7 +95,7 @@ pub struct Options {
     #[serde(deserialize_with = "lenient::flag")]
     pub protected_mode: bool,
     /// Additional threads that run Raft; 1 to 256. By default, with one or two `threads`, Raft
-    /// shares the first. Default: 1/4 of `threads`, and at least 2 from four threads on.
+    /// shares the first. Default: 1/2 of `threads`.
     ///
     /// [`Settings::raft_threads`] applies the default.
     #[serde(deserialize_with = "lenient::number")]

@@ -13,7 +13,7 @@ use crate::router::mixed_slots::MixedCounts;
 use crate::router::peer_nodes::PeerNodes;
 use crate::router::policies::Policies;
 use crate::server::{Budget, Hub, ReplyMemory};
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use flotilla_base::clock;
 use flotilla_base::threads::Workers;
 use flotilla_group::replica::Group;
@@ -24,7 +24,7 @@ use flotilla_raft::{LeaseWaits, Member, Network, Pace, Peer};
 use flotilla_script::TimeLimit;
 use flotilla_topology::api::ClusterMap;
 use flotilla_topology::ids::{ClusterId, Epoch, GroupId, NamespaceId, ReplicaId, Role};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use quick_cache::DefaultHashBuilder;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::AtomicU64;
@@ -59,7 +59,7 @@ pub struct RoutingTable {
     pub hub: Hub,
     /// The bodies of scripts.
     pub(crate) scripts: ScriptCache,
-    /// Every local group has a copy, which the lock of `groups` keeps equal.
+    /// Every local group has a copy, which `changing_groups` keeps equal.
     pub(super) script_time_limit: TimeLimit,
     /// Rate limit for the log entries sent to replicas that are catching up after an outage.
     catch_up: Pace,
@@ -69,7 +69,9 @@ pub struct RoutingTable {
     map: ArcSwapOption<ClusterMap>,
     new_maps: Notify,
     pub(super) policies: Policies,
-    groups: RwLock<BTreeMap<GroupId, Arc<Group>>>,
+    /// Every request reads it, so it has no lock.
+    groups: ArcSwap<BTreeMap<GroupId, Arc<Group>>>,
+    changing_groups: Mutex<()>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
     pub(super) key_counts: Arc<KeyCounts>,
@@ -125,7 +127,8 @@ impl RoutingTable {
             map: ArcSwapOption::empty(),
             new_maps: Notify::new(),
             policies: Policies::default(),
-            groups: RwLock::default(),
+            groups: ArcSwap::default(),
+            changing_groups: Mutex::default(),
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
             key_counts: Arc::default(),
@@ -208,34 +211,41 @@ impl RoutingTable {
 
     /// A group on this node.
     pub fn group(&self, group: GroupId) -> Option<Arc<Group>> {
-        self.groups.read().get(&group).cloned()
+        self.groups.load().get(&group).cloned()
     }
 
     /// All groups on this node.
     pub fn groups(&self) -> Vec<Arc<Group>> {
-        self.groups.read().values().cloned().collect()
+        self.groups.load().values().cloned().collect()
     }
 
     /// Registers a replica that was started on this node.
     pub fn add_group(&self, group: Arc<Group>) {
-        let mut groups = self.groups.write();
-        group.scripts.time_limit.set_ms(self.script_time_limit.ms());
-        groups.insert(group.context.group, group.clone());
-        drop(groups);
+        self.change_groups(|groups| {
+            group.scripts.time_limit.set_ms(self.script_time_limit.ms());
+            groups.insert(group.context.group, group.clone())
+        });
         self.update_policy_of(&group);
+    }
+
+    fn change_groups<T>(&self, change: impl FnOnce(&mut BTreeMap<GroupId, Arc<Group>>) -> T) -> T {
+        let _changing = self.changing_groups.lock();
+        let mut groups = BTreeMap::clone(&self.groups.load());
+        let result = change(&mut groups);
+        self.groups.store(Arc::new(groups));
+        result
     }
 
     /// Sets `lua-time-limit` on this node.
     pub(crate) fn set_script_time_limit(&self, ms: u64) {
-        // Unlike a plain read lock, this also excludes a concurrent change of the limit.
-        let groups = self.groups.upgradable_read();
+        let _changing = self.changing_groups.lock();
         self.script_time_limit.set_ms(ms);
-        groups.values().for_each(|group| group.scripts.time_limit.set_ms(ms));
+        self.groups.load().values().for_each(|group| group.scripts.time_limit.set_ms(ms));
     }
 
     /// Unregisters a local replica.
     pub fn remove_group(&self, group: GroupId) -> Option<Arc<Group>> {
-        self.groups.write().remove(&group)
+        self.change_groups(|groups| groups.remove(&group))
     }
 
     /// Finds a group's leader. `hint` is the leader named by the previous response.

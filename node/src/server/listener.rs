@@ -19,6 +19,7 @@ use super::stats::Stats;
 use super::tls::{self, Accepted, HANDSHAKE_MAX};
 use crate::users::Users;
 use flotilla_base::threads::Workers;
+use flotilla_net::http::{BufferedMetrics, flush_before_scrapes};
 use flotilla_net::tls::client_port::ClientTls;
 use std::io;
 use std::net::SocketAddr;
@@ -127,6 +128,12 @@ impl Shared {
     }
 }
 
+impl BufferedMetrics for Shared {
+    fn flush(&self) {
+        self.stats.flush();
+    }
+}
+
 /// The RESP server of a node.
 pub struct Server {
     shared: Arc<Shared>,
@@ -156,6 +163,7 @@ impl Server {
     ) -> Result<Server, ServerConfigError> {
         config.validate()?;
         let shared = Arc::new(Shared::with_users(backend, config, users));
+        flush_before_scrapes(Arc::<Shared>::downgrade(&shared));
         Ok(Server {
             shared,
             stop: CancellationToken::new(),

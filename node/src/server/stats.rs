@@ -1,10 +1,14 @@
 //! Server statistics for INFO and Prometheus.
 //!
 //! Metric handles are created once, when the server starts, so install the recorder first.
+//!
+//! Each thread buffers what every command counts, so that cores do not compete for the counters.
+//! Whatever reads those flushes the buffers first.
 
 use super::backend::ClientPort;
 use super::clients::ClientRecord;
 use super::histogram::{self, Distribution};
+use flotilla_base::threads::PerThread;
 use flotilla_eval::counters::{EXPIRED_KEYS, KEYSPACE_HITS, KEYSPACE_MISSES};
 use flotilla_protocol::command::{Flags, Place, Spec, TABLE, lookup};
 use flotilla_protocol::resp::Reply;
@@ -19,6 +23,24 @@ use std::time::{Duration, Instant};
 const ERROR_CODES_MAX: usize = 64;
 /// The shortest interval over which rates are measured.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
+
+/// The answers that a thread buffers.
+const BUFFERED_MAX: usize = 256;
+
+/// What a thread has not added to the counters yet.
+#[derive(Default)]
+struct Buffer {
+    answers: Vec<Answered>,
+    bytes_in: u64,
+    bytes_out: u64,
+}
+
+struct Answered {
+    /// The command's position in the table.
+    command: usize,
+    failed: bool,
+    nanos: u64,
+}
 
 /// Counters of one command.
 struct PerCommand {
@@ -44,6 +66,7 @@ pub(super) struct CommandCounts {
 
 /// Counters of the whole server.
 pub(super) struct Stats {
+    buffers: Box<PerThread<Mutex<Buffer>>>,
     commands: Vec<PerCommand>,
     errors: Mutex<BTreeMap<String, u64>>,
     pub(super) clients: AtomicUsize,
@@ -51,13 +74,13 @@ pub(super) struct Stats {
     pub(super) waiting: AtomicUsize,
     pub(super) accepted: AtomicU64,
     pub(super) rejected: AtomicU64,
-    pub(super) bytes_in: AtomicU64,
-    pub(super) bytes_out: AtomicU64,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
     pub(super) error_replies: AtomicU64,
     /// Clients that were closed because of `clients_memory_max`.
     pub(super) evicted: AtomicU64,
     /// `latency-tracking`.
-    pub(super) tracks_latency: AtomicBool,
+    tracks_latency: AtomicBool,
     rate: Mutex<Rate>,
     clients_gauge: [Gauge; 2],
     waiting_gauge: Gauge,
@@ -97,6 +120,7 @@ impl Stats {
             (reason, metrics::counter!("flotilla_clients_closed_total", "reason" => reason))
         };
         Stats {
+            buffers: Box::default(),
             commands: TABLE.iter().map(PerCommand::new).collect(),
             errors: Mutex::default(),
             clients: AtomicUsize::new(0),
@@ -153,32 +177,62 @@ impl Stats {
     }
 
     pub(super) fn received(&self, bytes: usize) {
-        self.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.bytes_in_counter.increment(bytes as u64);
+        self.buffers.local().lock().bytes_in += bytes as u64;
     }
 
     pub(super) fn sent(&self, bytes: usize) {
-        self.bytes_out.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.bytes_out_counter.increment(bytes as u64);
+        self.buffers.local().lock().bytes_out += bytes as u64;
     }
 
     /// Records a command that was answered `took` after its batch was read.
     pub(super) fn answered(&self, spec: &Spec, reply: &Reply, took: Duration) {
-        let command = &self.commands[spec.position()];
-        command.calls.fetch_add(1, Ordering::Relaxed);
-        let nanos = took.as_nanos() as u64;
-        command.nanos.fetch_add(nanos, Ordering::Relaxed);
-        if self.tracks_latency.load(Ordering::Relaxed) {
-            command.latencies.record(nanos / 1000);
-        }
-        command.seconds.record(took.as_secs_f64());
-        if reply.is_error() {
-            command.failed.fetch_add(1, Ordering::Relaxed);
-            command.error.increment(1);
-        } else {
-            command.ok.increment(1);
-        }
         self.error(reply);
+        let (command, failed, nanos) = (spec.position(), reply.is_error(), took.as_nanos() as u64);
+        let mut buffer = self.buffers.local().lock();
+        buffer.answers.push(Answered { command, failed, nanos });
+        if buffer.answers.len() >= BUFFERED_MAX {
+            self.add(&mut buffer);
+        }
+    }
+
+    /// Adds what all threads have buffered to the counters.
+    pub(super) fn flush(&self) {
+        self.buffers.iter().for_each(|buffer| self.add(&mut buffer.lock()));
+    }
+
+    fn add(&self, buffer: &mut Buffer) {
+        for (bytes, total, counter) in [
+            (&mut buffer.bytes_in, &self.bytes_in, &self.bytes_in_counter),
+            (&mut buffer.bytes_out, &self.bytes_out, &self.bytes_out_counter),
+        ] {
+            total.fetch_add(*bytes, Ordering::Relaxed);
+            counter.increment(std::mem::take(bytes));
+        }
+        let tracks_latency = self.tracks_latency.load(Ordering::Relaxed);
+        for answers in buffer.answers.chunk_by(|one, next| one.command == next.command) {
+            let (command, calls) = (&self.commands[answers[0].command], answers.len() as u64);
+            let failed = answers.iter().filter(|answer| answer.failed).count() as u64;
+            command.calls.fetch_add(calls, Ordering::Relaxed);
+            command.nanos.fetch_add(answers.iter().map(|it| it.nanos).sum(), Ordering::Relaxed);
+            command.ok.increment(calls - failed);
+            if failed > 0 {
+                command.failed.fetch_add(failed, Ordering::Relaxed);
+                command.error.increment(failed);
+            }
+            for answer in answers {
+                if tracks_latency {
+                    command.latencies.record(answer.nanos / 1000);
+                }
+                command.seconds.record(answer.nanos as f64 / 1e9);
+            }
+        }
+        buffer.answers.clear();
+    }
+
+    /// Sets `latency-tracking`, for the commands that are answered from now on.
+    pub(super) fn track_latency(&self, is_on: bool) {
+        self.flush();
+        self.tracks_latency.store(is_on, Ordering::Relaxed);
     }
 
     /// Counts a request that was refused before execution, under its command if it names one.
@@ -211,16 +265,18 @@ impl Stats {
         *errors.entry(code).or_default() += 1;
     }
 
-    /// Calls of all commands.
-    pub(super) fn calls(&self) -> u64 {
-        self.commands.iter().map(|command| command.calls.load(Ordering::Relaxed)).sum()
+    /// Calls of all commands, bytes received and bytes sent.
+    pub(super) fn totals(&self) -> [u64; 3] {
+        self.flush();
+        let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
+        let calls = self.commands.iter().map(|command| load(&command.calls)).sum();
+        [calls, load(&self.bytes_in), load(&self.bytes_out)]
     }
 
     /// Commands, bytes received and bytes sent per second, measured between two calls that are at
     /// least a second apart.
     pub(super) fn per_second(&self) -> [f64; 3] {
-        let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
-        let totals = [self.calls(), load(&self.bytes_in), load(&self.bytes_out)];
+        let totals = self.totals();
         let mut rate = self.rate.lock();
         let passed = rate.since.elapsed();
         if passed >= RATE_WINDOW {
@@ -233,6 +289,7 @@ impl Stats {
 
     /// The counts of each command that was called or refused.
     pub(super) fn per_command(&self) -> Vec<CommandCounts> {
+        self.flush();
         let load = |value: &AtomicU64| value.load(Ordering::Relaxed);
         let rows = TABLE.iter().zip(&self.commands).map(|(spec, counts)| CommandCounts {
             name: spec.name,
@@ -246,12 +303,14 @@ impl Stats {
 
     /// The durations of each command that has any.
     pub(super) fn latencies(&self) -> Vec<(&'static str, Distribution)> {
+        self.flush();
         let rows = TABLE.iter().zip(&self.commands);
         rows.filter_map(|(spec, counts)| Some((spec.name, counts.latencies.snapshot()?))).collect()
     }
 
     /// Each command that was called, with its number of calls and their durations.
     pub(super) fn called(&self) -> impl Iterator<Item = (&Spec, u64, &histogram::Histogram)> {
+        self.flush();
         let rows = TABLE.iter().zip(&self.commands);
         let rows = rows.map(|(spec, it)| (spec, it.calls.load(Ordering::Relaxed), &it.latencies));
         rows.filter(|(_, calls, _)| *calls > 0)
@@ -264,6 +323,7 @@ impl Stats {
 
     /// CONFIG RESETSTAT: resets what INFO shows. Prometheus' counters never go back.
     pub(super) fn reset(&self) {
+        self.flush();
         for command in &self.commands {
             for value in [&command.calls, &command.failed, &command.rejected, &command.nanos] {
                 value.store(0, Ordering::Relaxed);

@@ -178,6 +178,12 @@ const RAFT_GROUPS: &[Metric] = &[
         "Local replicas that delay their next election, because their group has had several lately.",
     ),
     gauge(
+        "flotilla_task_cpu_seconds",
+        "`task`",
+        "CPU time since the start, estimated from a sample, of the tasks that use one core each: \
+         the `evaluator` and `apply` of each group, and the node's `log` writer.",
+    ),
+    gauge(
         "flotilla_clock_ahead_ms",
         "`group`",
         "Deprecated: `flotilla_clock_ahead_seconds` in milliseconds.",

@@ -11,9 +11,13 @@
 
 mod executor;
 mod long_work;
+mod per_thread;
+mod task_cpu;
 mod turns;
 
 pub use long_work::{LongWork, cpu_time};
+pub use per_thread::PerThread;
+pub use task_cpu::TaskCpu;
 pub use turns::Turns;
 
 use executor::Executor;
@@ -25,9 +29,9 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 /// With up to this many command threads, commands and Raft share the cooperative executor.
 pub const COOPERATIVE_THREADS_MAX: usize = 2;
-/// Otherwise Raft gets a thread for this many command threads by default, but at least two if there
-/// are four. Surplus threads only wake each other in vain.
-const COMMAND_THREADS_PER_RAFT_THREAD: usize = 4;
+/// Otherwise Raft gets a thread for this many command threads by default, since it does about a
+/// third of a cluster's work for a write. Surplus threads only wake each other in vain.
+const COMMAND_THREADS_PER_RAFT_THREAD: usize = 2;
 /// How long a stop waits for the threads, which may be in the middle of a command.
 const STOP_WAIT: Duration = Duration::from_secs(1);
 
@@ -36,7 +40,7 @@ const STOP_WAIT: Duration = Duration::from_secs(1);
 pub fn default_raft_threads(threads: usize) -> usize {
     match threads {
         ..=COOPERATIVE_THREADS_MAX => 0,
-        _ => (threads / COMMAND_THREADS_PER_RAFT_THREAD).max((threads / 2).min(2)),
+        _ => threads / COMMAND_THREADS_PER_RAFT_THREAD,
     }
 }
 
@@ -247,7 +251,7 @@ mod tests {
     #[test]
     fn raft_threads_follow_the_command_threads() {
         let threads = [1, 2, 3, 4, 8, 12, 32].map(super::default_raft_threads);
-        assert_eq!(threads, [0, 0, 1, 2, 2, 3, 8]);
+        assert_eq!(threads, [0, 0, 1, 2, 4, 6, 16]);
     }
 
     #[test]

@@ -95,7 +95,7 @@ impl Group {
     }
 
     fn barrier_at(&self, applied: AppliedState) -> Barrier {
-        let wall_ms = self.skew.lock().limited_ms(flotilla_base::clock::wall_ms(), Instant::now());
+        let wall_ms = self.skew.load().limited_ms(flotilla_base::clock::wall_ms(), Instant::now());
         Barrier { log_id: applied.log_id, clock_ms: applied.clock.ms().max(wall_ms), leased: false }
     }
 

@@ -22,6 +22,7 @@ use crate::replica::rollback_detection::Opened;
 use crate::replica::skew::{Clocks, SkewLimit, voters_clocks};
 use crate::replica::stall::{self, UNKNOWN_AFTER};
 use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
+use arc_swap::ArcSwap;
 use flotilla_base::clock;
 use flotilla_base::threads::Turns;
 use flotilla_engine::rocks::Engine;
@@ -76,7 +77,7 @@ pub(crate) struct Evaluator {
     confirm: mpsc::Sender<Confirmation>,
     confirmations: mpsc::Receiver<Confirmation>,
     clocks: Arc<dyn Clocks>,
-    skew: Arc<Mutex<SkewLimit>>,
+    skew: Arc<ArcSwap<SkewLimit>>,
     /// When the task last took work or completed an entry.
     busy: Instant,
     /// When it last took work or proposed an entry, other than those of idle links.
@@ -112,7 +113,7 @@ impl Evaluator {
         applied: watch::Receiver<AppliedState>,
         (work, transfers): (mpsc::Receiver<Queued>, mpsc::Receiver<LeaderTransfer>),
         completions: Completions,
-        (clocks, skew): (Arc<dyn Clocks>, Arc<Mutex<SkewLimit>>),
+        (clocks, skew): (Arc<dyn Clocks>, Arc<ArcSwap<SkewLimit>>),
     ) -> Evaluator {
         let (confirm, confirmations) = mpsc::channel(CONFIRMATIONS_MAX);
         let rows = TabletRows::new(&engine, applied.borrow().tablet);
@@ -480,7 +481,7 @@ impl Evaluator {
     fn learn_clocks(&mut self) {
         let (wall_ms, now) = (clock::wall_ms(), Instant::now());
         let known = voters_clocks(&self.status.borrow(), wall_ms, self.clocks.as_ref());
-        let mut skew = self.skew.lock();
+        let mut skew = SkewLimit::clone(&self.skew.load());
         skew.learn(known, now);
         let ahead_ms = skew.ahead_ms(wall_ms, now);
         metrics::gauge!("flotilla_clock_ahead_ms", "group" => self.context.group.to_string())
@@ -494,12 +495,13 @@ impl Evaluator {
                  timestamps are held back: correct the clock"
             );
         }
+        self.skew.store(Arc::new(skew));
     }
 
     fn clock(&self) -> LeaderClock {
         let applied = self.applied.borrow().clock;
         let now = Instant::now();
-        LeaderClock { wall_ms: self.skew.lock().limited_ms(clock::wall_ms(), now), applied, now }
+        LeaderClock { wall_ms: self.skew.load().limited_ms(clock::wall_ms(), now), applied, now }
     }
 
     async fn evaluate(&mut self, queued: Queued) {

@@ -79,7 +79,8 @@ use crate::replica::transfer::{ANSWER_MAX, LeaderTransfer};
 use crate::sync::full::import_request::{ImportResult, StateRequest};
 use crate::sync::incarnation;
 use crate::sync::live_set::LiveSet;
-use flotilla_base::threads::Workers;
+use arc_swap::ArcSwap;
+use flotilla_base::threads::{TaskCpu, Workers};
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::TabletRows;
 use flotilla_eval::ScanCache;
@@ -124,7 +125,7 @@ pub struct Group {
     pub policy: Arc<SharedPolicy>,
     status: watch::Receiver<RaftStatus>,
     applied: watch::Receiver<AppliedState>,
-    skew: Arc<Mutex<SkewLimit>>,
+    skew: Arc<ArcSwap<SkewLimit>>,
     work: mpsc::Sender<Queued>,
     transfers: mpsc::Sender<LeaderTransfer>,
     /// What the map says about the home; shared with the evaluator.
@@ -179,7 +180,7 @@ impl Group {
     ) -> Arc<Group> {
         let (work, queue) = mpsc::channel(WORK_QUEUE_MAX);
         let (transfers, asked) = mpsc::channel(1);
-        let skew = Arc::new(Mutex::new(SkewLimit::new(context.max_skew_ms)));
+        let skew = Arc::new(ArcSwap::from_pointee(SkewLimit::new(context.max_skew_ms)));
         let policy = Arc::new(SharedPolicy::new(policy));
         let evaluator = Evaluator::new(
             (context.clone(), policy.clone()),
@@ -198,7 +199,7 @@ impl Group {
         let snapshot_refused = evaluator.snapshot_refused.clone();
         let old_values = evaluator.old_values.clone();
         let split_order = evaluator.split_order.clone();
-        workers.spawn(evaluator.drive(workers.turns().clone()));
+        workers.spawn(TaskCpu::new("evaluator").drive(evaluator.drive(workers.turns().clone())));
         let status = raft.watch();
         let scans = ScanCache::default();
         Arc::new(Group {

@@ -43,7 +43,7 @@ pub(crate) fn voters_clocks(status: &RaftStatus, own_ms: u64, clocks: &dyn Clock
 }
 
 /// The voters' clocks, from which a leader's timestamp limit is derived.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct SkewLimit {
     max_ms: u64,
     /// The voters' median, and when it was sampled.

@@ -15,7 +15,7 @@ use super::group::GroupInner;
 use super::record::{Record, Stored, StoredIndex};
 use super::{Flushed, LogConfig};
 use bytes::Bytes;
-use flotilla_base::threads::set_nice;
+use flotilla_base::threads::{TaskCpu, set_nice};
 use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{Command, LogBatch};
@@ -272,11 +272,13 @@ pub(super) fn run(engine: &Engine, shared: &Shared) {
     }
     // The engine empties it with each write. Its buffer is reused, up to the engine's limit of 8 MiB.
     let mut batch = LogBatch::default();
+    let mut cpu = TaskCpu::new("log");
     while let Some(mut jobs) = shared.take() {
         // The engine panics when a sync fails. The jobs outlive the failure, so that no caller
         // takes a dropped callback for a finished write.
-        let written =
-            catch_unwind(AssertUnwindSafe(|| write(engine, shared, &mut batch, &mut jobs)));
+        let written = cpu.run(|| {
+            catch_unwind(AssertUnwindSafe(|| write(engine, shared, &mut batch, &mut jobs)))
+        });
         if let Err(reason) = written.unwrap_or_else(|_| Err("the log writer panicked".to_owned())) {
             return shared.fail(&reason);
         }

@@ -10,7 +10,6 @@ use flotilla_protocol::command::{Command, glob_matches};
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Percentiles in each line of INFO latencystats.
@@ -199,7 +198,7 @@ fn apply(session: &Session, pairs: &[Bytes]) -> Reply {
             let assigned = assign(session, values, &lower(&pair[0]), &pair[1]);
             debug_assert!(assigned.is_ok(), "whether a value is valid depends on no other");
         }
-        shared.stats.tracks_latency.store(values.latency_tracking, Ordering::Relaxed);
+        shared.stats.track_latency(values.latency_tracking);
         values.slowlog_entries_max
     });
     shared.slow.lock().entries.truncate(entries_max);

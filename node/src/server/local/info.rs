@@ -292,12 +292,13 @@ fn stats(session: &Session) -> Fields {
     let stats = &session.shared.stats;
     let load = |value: &std::sync::atomic::AtomicU64| value.load(Ordering::Relaxed).to_string();
     let [calls, bytes_in, bytes_out] = stats.per_second();
+    let [total_calls, total_in, total_out] = stats.totals();
     let mut all = fields([
         ("total_connections_received", load(&stats.accepted)),
-        ("total_commands_processed", stats.calls().to_string()),
+        ("total_commands_processed", total_calls.to_string()),
         ("instantaneous_ops_per_sec", (calls as u64).to_string()),
-        ("total_net_input_bytes", load(&stats.bytes_in)),
-        ("total_net_output_bytes", load(&stats.bytes_out)),
+        ("total_net_input_bytes", total_in.to_string()),
+        ("total_net_output_bytes", total_out.to_string()),
         ("rejected_connections", load(&stats.rejected)),
         ("total_error_replies", load(&stats.error_replies)),
         ("instantaneous_input_kbps", format!("{:.2}", bytes_in / 1024.0)),

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use flotilla_net::http_client;
 use std::net::SocketAddr;
 
-const TASK_METRIC: &str = "flotilla_task_cpu_microseconds_total";
+const TASK_METRIC: &str = "flotilla_task_cpu_seconds";
 /// A node's serial tasks, by their labels.
 pub(super) const TASKS: [&str; 3] = ["evaluator", "apply", "log"];
 /// How far a standalone node's metrics port is above its plain port.
@@ -66,7 +66,7 @@ fn task_times(metrics: &str) -> [Option<f64>; 3] {
     TASKS.map(|task| {
         let label = format!("task=\"{task}\"");
         let series = samples(metrics, TASK_METRIC).filter(|(labels, _)| labels.contains(&label));
-        series.map(|(_, time)| time).reduce(|sum, time| sum + time)
+        series.map(|(_, seconds)| seconds * 1e6).reduce(|sum, time| sum + time)
     })
 }
 
@@ -137,6 +137,6 @@ mod tests {
         let mut used = Cpu::default();
         used.add(reading(100.0, 10), reading(150.0, 30));
         used.add(reading(900.0, 500), reading(910.0, 505));
-        assert_eq!(used, Cpu { process: 60.0, tasks: [Some(25.0), None, None] });
+        assert_eq!(used, Cpu { process: 60.0, tasks: [Some(25e6), None, None] });
     }
 }
