@@ -34,6 +34,10 @@ fn length_of(step: &Step) -> usize {
     step.commands().count() + if matches!(step, Step::Transaction(_)) { 2 } else { 0 }
 }
 
+fn writes(step: &Step) -> bool {
+    step.commands().any(|command| command.spec.is_write())
+}
+
 impl Router {
     /// The first steps, if they are several that one request can hold, with a transaction.
     pub(super) fn plan_series(
@@ -52,6 +56,8 @@ impl Router {
                 _ => break,
             }
         }
+        // Outside a series, the last reads can wait for memory for their replies.
+        steps.truncate(steps.iter().rposition(writes)? + 1);
         let has_transaction = steps.iter().any(|step| matches!(step, Step::Transaction(_)));
         let group = group.filter(|_| has_transaction && steps.len() > 1)?;
         let leader = self.routes.leader(&map, group, None);
@@ -108,7 +114,6 @@ impl Router {
                 (None, Target::Unknown) => Vec::new(),
             }
         };
-        let writes = |step: &Step| step.commands().any(|command| command.spec.is_write());
         let outcomes = match limits.deadline() {
             Some(deadline) if deadline.has_no_attempt_left() => return Vec::new(),
             Some(deadline) => deadline.limit(attempt).await,

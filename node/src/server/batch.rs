@@ -526,7 +526,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         if writes && self.session.unreleased.expects_any() {
             for waking in sub_batch.iter().filter(|command| command.spec.may_wake()) {
-                self.await_expected(view.namespace, waking.first_key()).await;
+                self.await_expected(view.namespace, waking.first_key(), false).await;
             }
         }
         let is_provisional = writes

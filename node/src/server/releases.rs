@@ -76,12 +76,20 @@ impl Releases {
     }
 }
 
+/// Which later writes to other groups wait for the release of a plain write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Precedes {
+    /// It may wake a client itself, and such commands are not ordered among themselves.
+    Transactions,
+    TransactionsAndWakers,
+}
+
 /// The releases that a connection awaits.
 #[derive(Default)]
 pub(super) struct Unreleased {
     last: Option<Awaited>,
-    /// The last one of each group whose writes a woken client may expect to see.
-    expected: Vec<(GroupKeys, Awaited)>,
+    /// Those of each group's last plain writes, in the order of their starts.
+    expected: Vec<(GroupKeys, Precedes, Awaited)>,
 }
 
 impl Unreleased {
@@ -99,26 +107,29 @@ impl Unreleased {
         self.last.insert(awaited.shared()).clone()
     }
 
-    /// Notes a write that precedes whatever wakes a client in another group.
-    pub(super) fn expect(&mut self, keys: GroupKeys, awaited: Awaited) {
-        self.expected.retain(|(other, it)| *other != keys && it.peek().is_none());
-        self.expected.push((keys, awaited));
+    /// Notes plain writes, which some later writes to other groups must not overtake.
+    pub(super) fn expect(&mut self, keys: GroupKeys, precedes: Precedes, awaited: Awaited) {
+        self.expected.retain(|it| (it.0, it.1) != (keys, precedes) && it.2.peek().is_none());
+        self.expected.push((keys, precedes, awaited));
     }
 
     pub(super) fn expects_any(&self) -> bool {
         !self.expected.is_empty()
     }
 
-    /// Takes a release that must precede a command on `key` that may wake a client. Otherwise a
-    /// takeover could keep a queued job, and lose the data that was written for it.
+    /// Takes a release that must precede a transaction on `key`, or a command that may wake a
+    /// client. Otherwise a takeover could keep a queued job, and lose the data written for it.
     pub(super) fn take_before(
         &mut self,
         namespace: NamespaceId,
         key: Option<&Bytes>,
+        is_transaction: bool,
     ) -> Option<Awaited> {
-        let is_other = |keys: &GroupKeys| keys.namespace != namespace || !keys.has(key);
-        let last = self.expected.iter().rposition(|(keys, _)| is_other(keys))?;
-        self.expected.drain(..=last).next_back().map(|(_, awaited)| awaited)
+        let last = self.expected.iter().rposition(|(keys, precedes, _)| {
+            (is_transaction || *precedes == Precedes::TransactionsAndWakers)
+                && (keys.namespace != namespace || !keys.has(key))
+        })?;
+        self.expected.drain(..=last).next_back().map(|(.., awaited)| awaited)
     }
 }
 

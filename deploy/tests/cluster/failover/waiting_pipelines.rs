@@ -125,8 +125,12 @@ fn a_job_is_queued_only_once_its_data_in_another_group_is_confirmed() {
     demo.is_protected("east");
     let address = demo.address("east", 0, "resp");
     // `a` and `b` are in two groups. The second write waits only if it is in the other one.
-    for (job, round_trips) in [("{a}job", 2..u32::MAX), ("{b}job", 1..2)] {
-        let commands = format!("SET {job} v;MULTI;RPUSH {{b}}jobs 1;LPOP {{b}}jobs;EXEC;");
+    for (write, round_trips) in [
+        ("SET {a}job v", 2..u32::MAX),
+        ("EVAL return(redis.call(ARGV[1],KEYS[1],1)) 1 {a}job SET", 2..u32::MAX),
+        ("SET {b}job v", 1..2),
+    ] {
+        let commands = format!("{write};MULTI;RPUSH {{b}}jobs 1;LPOP {{b}}jobs;EXEC;");
         eventually(&format!("{commands} takes {round_trips:?} round trips"), || {
             let began = Instant::now();
             let (replies, _) = pipeline(&address, &commands);

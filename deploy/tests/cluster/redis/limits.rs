@@ -144,6 +144,24 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
 }
 
 #[test]
+fn reads_after_pipelined_transactions_wait_for_memory() {
+    let _machine = light();
+    let demo = Demo::start(&["--datacenters", "east", "--nodes", "1", "--partitions", "1"]);
+    let nodes = reconfigure(&demo, |config| {
+        let limit = ("clients_memory_max".to_owned(), (32 * MIB as i64).into());
+        config.insert("limits".to_owned(), toml::Table::from_iter([limit]).into());
+    });
+    let value = "v".repeat(3 * MIB);
+    demo.redis("east", 0).accepts(&["SET", "large", &value], &[]);
+    // Together the replies exceed the memory.
+    let commands = [["MULTI", "INCR n", "EXEC"].repeat(2), vec!["GET large"; 12]].concat();
+    for reply in pipeline(&address(&nodes[0], "resp"), &commands)[6..].iter().map(show) {
+        assert!(reply == value, "{reply:.99}");
+    }
+    demo.stop();
+}
+
+#[test]
 fn clients_that_never_read_stay_within_their_memory_and_others_are_served() {
     let _machine = busy();
     flood_with_unread_replies(40, 8, 128);

@@ -112,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
             Some(closed) if is_exec(first) => closed.for_group().find_map(Command::first_key),
             _ => first.first_key(),
         };
-        self.await_expected(view.namespace, key.cloned().as_ref()).await;
+        self.await_expected(view.namespace, key.cloned().as_ref(), true).await;
         let releases = self.wants_provisional(true).then(Arc::<Releases>::default);
         let memory = Some(self.socket.replies.clone());
         let mut limits =

@@ -5,7 +5,8 @@
 //! Each part of a pipeline starts when the one before it is committed in the home, and each reply
 //! is sent once it is confirmed. So does the next batch of a connection that
 //! [overlaps](crate::server::session::Session::overlaps). These wait for the peer first:
-//! * a transaction, or a command that may wake a client, after a plain write to another group;
+//! * a transaction after a plain write or a script for another group;
+//! * a command that may wake a client, after a plain write to another group that wakes none;
 //! * in a later batch, anything but a transaction, `PING` or a command on keys;
 //! * whatever follows a transaction with `SELECT`, a blocking or large command, or one on all groups;
 //! * every command of a connection that has subscriptions or `CLIENT TRACKING`;
@@ -14,7 +15,7 @@
 //! `SLOWLOG` and the latency statistics leave out the wait of a provisional reply.
 
 use super::{Answer, Batch};
-use crate::server::releases::{Awaited, GroupKeys, Releases, unconfirmed_write};
+use crate::server::releases::{Awaited, GroupKeys, Precedes, Releases, unconfirmed_write};
 use crate::server::stats::Stats;
 use crate::server::{failures, unknown_outcome};
 use bytes::Bytes;
@@ -118,16 +119,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
-    /// Notes the plain writes among `commands` that a woken client may expect to see.
+    /// Notes the plain writes among `commands`, for the later writes that must not overtake them.
     pub(super) fn expect_writes(&mut self, keys: GroupKeys, awaited: &Awaited, of: &[Command]) {
-        if of.iter().any(|it| it.spec.is_write() && !it.spec.may_wake() && keys.executes(it)) {
-            self.session.unreleased.expect(keys, awaited.clone());
+        let writes = || of.iter().filter(|it| it.spec.is_write() && keys.executes(it));
+        if writes().next().is_some() {
+            let precedes = match writes().all(|it| it.spec.may_wake()) {
+                true => Precedes::Transactions,
+                false => Precedes::TransactionsAndWakers,
+            };
+            self.session.unreleased.expect(keys, precedes, awaited.clone());
         }
     }
 
-    /// Waits for the releases that must precede a write to `key` that may wake a client.
-    pub(super) async fn await_expected(&mut self, namespace: NamespaceId, key: Option<&Bytes>) {
-        if let Some(awaited) = self.session.unreleased.take_before(namespace, key) {
+    /// Waits for the releases that must precede a transaction on `key`, or a waking command.
+    pub(super) async fn await_expected(
+        &mut self,
+        namespace: NamespaceId,
+        key: Option<&Bytes>,
+        is_transaction: bool,
+    ) {
+        if let Some(awaited) = self.session.unreleased.take_before(namespace, key, is_transaction) {
             Box::pin(self.watching(awaited, false)).await;
         }
     }

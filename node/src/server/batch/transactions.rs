@@ -207,7 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
         let writes = transaction.commands().any(|command| command.spec.is_write());
         if writes {
-            self.await_expected(view.namespace, transaction.keys().next()).await;
+            self.await_expected(view.namespace, transaction.keys().next(), true).await;
         }
         let (backend, deadline) = (self.session.shared.backend.clone(), self.deadline());
         let limits =
