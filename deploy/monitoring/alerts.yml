@@ -9,6 +9,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not answer scrapes."
           runbook: docs/operate/alerts.md#flotillaprocessdown
+      # No other rule fires for such a cluster, because its metrics are gone.
+      - alert: FlotillaClusterDown
+        expr: >-
+          max by (cluster) (up{job=~"flotilla.*"}) == 0
+          unless on (cluster) last_over_time(flotilla_witness_namespaces[7d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No process of cluster {{ $labels.cluster }} answers scrapes."
+          runbook: docs/operate/alerts.md#flotillaclusterdown
       - alert: FlotillaNodeNotReady
         expr: flotilla_node_ready == 0
         for: 2m
@@ -203,6 +213,15 @@ groups:
         annotations:
           summary: "The size limit of {{ $labels.namespace }} in {{ $labels.cluster }} refuses commands that add data."
           runbook: docs/operate/alerts.md#flotillanamespaceoverlimit
+      - alert: FlotillaCommandsSlow
+        expr: >-
+          histogram_quantile(0.99, sum by (le, cluster, instance, class)
+          (rate(flotilla_command_seconds_bucket{class!="connection"}[5m]))) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One {{ $labels.class }} in 100 takes over 0.5 s on {{ $labels.instance }}."
+          runbook: docs/operate/alerts.md#flotillacommandsslow
       - alert: FlotillaWritesThrottled
         expr: flotilla_storage_pressure > 0
         for: 10m

@@ -646,3 +646,50 @@ tests:
               summary: "Writes that cluster a forwards to a home keep failing."
               runbook: docs/operate/alerts.md#flotillaforwardingfails
       - {eval_time: 28m, alertname: FlotillaForwardingFails, exp_alerts: []}
+  # `b` has a process left, and `w` is a witness.
+  - interval: 1m
+    input_series:
+      - series: 'up{cluster="a",instance="n1",job="flotilla"}'
+        values: '1 0x30'
+      - series: 'up{cluster="b",instance="n2",job="flotilla"}'
+        values: '1 0x30'
+      - series: 'up{cluster="b",instance="n3",job="flotilla"}'
+        values: '1x30'
+      - series: 'up{cluster="w",instance="w1",job="flotilla"}'
+        values: '1 0x30'
+      - series: 'flotilla_witness_namespaces{cluster="w",instance="w1"}'
+        values: '1 stale'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaClusterDown
+        exp_alerts:
+          - exp_labels: {severity: critical, cluster: a}
+            exp_annotations:
+              summary: "No process of cluster a answers scrapes."
+              runbook: docs/operate/alerts.md#flotillaclusterdown
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="0.5"}'
+        values: '0+950x30'
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="1"}'
+        values: '0+1000x30'
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="+Inf"}'
+        values: '0+1000x30'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: FlotillaCommandsSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: a, instance: n1, class: write}
+            exp_annotations:
+              summary: "One write in 100 takes over 0.5 s on n1."
+              runbook: docs/operate/alerts.md#flotillacommandsslow
+  - interval: 1m
+    input_series:
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="0.5"}'
+        values: '0+995x30'
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="1"}'
+        values: '0+1000x30'
+      - series: 'flotilla_command_seconds_bucket{cluster="a",instance="n1",class="write",le="+Inf"}'
+        values: '0+1000x30'
+    alert_rule_test:
+      - {eval_time: 25m, alertname: FlotillaCommandsSlow, exp_alerts: []}

@@ -109,14 +109,28 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
     prometheus.finds(r#"flotilla_forwarding_accepted_total{cluster="west"} > 0"#);
     prometheus.finds("flotilla_raft_catch_up_sent_bytes_total");
     let dashboard: Json = serde_json::from_str(&read("monitoring/grafana.json")).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    for panel in panels.filter(|panel| panel["type"] != "row") {
+    let panels = dashboard["panels"].as_array().unwrap();
+    let query_of = |target: &Json| {
+        let query = target["expr"].as_str().unwrap();
+        query.replace("$cluster", "east").replace("$__rate_interval", "1m")
+    };
+    for panel in panels.iter().filter(|panel| panel["type"] != "row") {
         // A quantile needs a recent increase.
         forward();
         for target in panel["targets"].as_array().expect("a panel has queries") {
-            let query = target["expr"].as_str().unwrap();
-            prometheus.finds(&query.replace("$cluster", "east").replace("$__rate_interval", "1m"));
+            prometheus.finds(&query_of(target));
         }
+    }
+    let lights = Vec::from_iter(panels.iter().filter(|panel| panel["type"] == "stat"));
+    for panel in &lights {
+        let target = &panel["targets"][0];
+        assert_eq!(target["instant"], true, "a range shows the last value of a dead cluster");
+        let steps = &panel["fieldConfig"]["defaults"]["thresholds"]["steps"];
+        let step = |color, value| json!({"color": color, "value": value});
+        let only_0_is_green =
+            [step("red", Json::Null), step("green", 0.into()), step("red", 1.into())];
+        assert_eq!(*steps, json!(only_0_is_green));
+        prometheus.finds(&format!("({}) == 0", query_of(target)));
     }
 
     // A node that leads a group is lost.
@@ -136,6 +150,12 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
         let findings = String::from_utf8_lossy(&output.stderr).into_owned();
         let is_known = |line: &str| line.starts_with("flotilla_clock_ahead_ms metric names");
         assert!(findings.lines().all(is_known), "{address}: {findings}");
+    }
+
+    demo.ctl(&["kill", "east"]);
+    prometheus.finds(r#"ALERTS{alertname="FlotillaClusterDown", cluster="east"}"#);
+    for panel in lights {
+        prometheus.finds(&format!("({}) != 0", query_of(&panel["targets"][0])));
     }
     demo.stop();
 }
