@@ -299,7 +299,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             return Err(CommandError::unknown(&command.args).reply());
         }
         let name = local::display_name(&command);
-        self.session.record.update(|state| state.command = name);
+        self.session.record.begin(name);
         self.session.authorize(&command)?;
         self.session.check_region(&command)?;
         Ok(command)

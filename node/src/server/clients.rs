@@ -37,6 +37,9 @@ pub(super) struct ClientRecord {
     pub(super) outlived_home: AtomicBool,
     /// The connection takes no more pushes, although its socket may still be open.
     pub(super) has_ended: AtomicBool,
+    /// Bytes from and to the client.
+    pub(super) bytes_in: AtomicU64,
+    pub(super) bytes_out: AtomicU64,
     connected_at: Instant,
     /// Makes the connection end once its current batch is answered.
     stop: OnceLock<CancellationToken>,
@@ -63,6 +66,8 @@ pub(super) struct ClientState {
     pub(super) readonly: bool,
     /// Name of the last command, with its subcommand.
     pub(super) command: &'static str,
+    /// The commands that it has sent, with the current one.
+    pub(super) commands: u64,
     pub(super) active: Instant,
     pub(super) input_bytes: usize,
     pub(super) output_bytes: usize,
@@ -127,6 +132,13 @@ impl ClientRecord {
         change(&mut self.state.lock());
     }
 
+    /// Notes the start of a command.
+    pub(super) fn begin(&self, name: &'static str) {
+        let mut state = self.state.lock();
+        state.command = name;
+        state.commands += 1;
+    }
+
     pub(super) fn state(&self) -> ClientState {
         self.state.lock().clone()
     }
@@ -175,7 +187,8 @@ impl ClientRecord {
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={} db={db} sub={sub} \
              psub={psub} ssub={ssub} multi=-1 qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
              rbp=0 obl={} oll={oll} omem={omem} tot-mem={} events=r cmd={} user={} redir={redir} \
-             resp={} lib-name={} lib-ver={} namespace={} door={}",
+             resp={} lib-name={} lib-ver={} namespace={} door={} tot-net-in={} tot-net-out={} \
+             tot-cmds={}",
             self.id,
             self.peer,
             self.local,
@@ -194,6 +207,9 @@ impl ClientRecord {
             text(&state.lib_ver),
             state.namespace,
             self.client_port.as_str(),
+            self.bytes_in.load(Ordering::Relaxed),
+            self.bytes_out.load(Ordering::Relaxed),
+            state.commands,
         );
         out.into_bytes()
     }
@@ -225,6 +241,7 @@ impl Clients {
             protocol: Protocol::Resp2,
             readonly: false,
             command: "NULL",
+            commands: 0,
             active: now,
             input_bytes: 0,
             output_bytes: 0,
@@ -241,6 +258,8 @@ impl Clients {
             mailbox: Mailbox::default(),
             outlived_home: AtomicBool::new(false),
             has_ended: AtomicBool::new(false),
+            bytes_in: AtomicU64::new(0),
+            bytes_out: AtomicU64::new(0),
             connected_at: now,
             stop: OnceLock::new(),
             closed_for: OnceLock::new(),

@@ -215,7 +215,7 @@ impl Call {
         self.check_limits(&words)?;
         let command = Command::parse(words).map_err(|error| error.reply())?;
         let name = display_name(&command);
-        self.session.record.update(|state| state.command = name);
+        self.session.record.begin(name);
         self.check_rights(&command)?;
         Ok(command)
     }

@@ -21,6 +21,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -292,6 +293,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     fn received(&mut self, bytes: usize) {
         self.input.received(bytes);
         self.shared.stats.received(bytes);
+        self.record.bytes_in.fetch_add(bytes as u64, Relaxed);
     }
 
     /// Completes when there is more input, or the client is gone: the next read reports that again.
@@ -417,6 +419,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             return Err(End::Gone);
         }
         self.shared.stats.sent(bytes);
+        self.record.bytes_out.fetch_add(bytes as u64, Relaxed);
         if bytes == self.output.len() {
             self.output.clear();
         } else {

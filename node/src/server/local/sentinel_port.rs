@@ -38,7 +38,7 @@ pub(in crate::server) fn admit(
     }
     let command = Command::parse(request).map_err(|error| error.reply())?;
     let (id, name) = (command.spec.id, display_name(&command));
-    session.record.update(|state| state.command = name);
+    session.record.begin(name);
     // The subcommands that only this port has have no rights of their own.
     if serves_discovery(id) || name == "sentinel" {
         session.authorize(&discovery_request())?;

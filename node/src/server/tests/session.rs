@@ -93,6 +93,7 @@ async fn clients_are_listed() {
     let line = text.lines().find(|line| line.starts_with("id=1 ")).unwrap();
     assert!(line.contains(" name=first ") && line.contains(" cmd=client|setinfo "), "{line}");
     assert!(line.contains(" lib-name=redis-py lib-ver=8.1 namespace=default"), "{line}");
+    assert!(line.ends_with(" tot-net-in=111 tot-net-out=30 tot-cmds=5"), "{line}");
     assert!(text.contains("\nid=2 "), "{text}");
     let text = talk(plain, b"CLIENT LIST ID 1\r\nCLIENT LIST TYPE pubsub\r\n").await;
     assert!(!text.contains("id=3 ") && text.ends_with("$0\r\n\r\n"), "{text}");
