@@ -218,15 +218,20 @@ pub fn cluster(
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {
+        let unit = match link.backlog_shown().parse::<u64>() {
+            Ok(1) => " entry",
+            Ok(_) => " entries",
+            Err(_) => "",
+        };
+        let backlog = link.backlog_shown() + unit;
         writeln!(
             out,
-            "  link to {}: {}, lag {} (last minute p50 {} p99 {}), backlog {} entries, {}",
+            "  link to {}: {}, lag {} (last minute p50 {} p99 {}), backlog {backlog}, {}",
             link.to,
             link.state_word(),
             link.lag_shown(),
             link_summary::shown_or_dash(link.lag_p50_seconds),
             link_summary::shown_or_dash(link.lag_p99_seconds),
-            link.backlog_shown(),
             link.compared()
         )?;
     }

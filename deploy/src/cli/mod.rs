@@ -80,8 +80,8 @@ pub enum Command {
     Link(link::LinkArgs),
     /// List, drain, replace and remove nodes and other members.
     Member(member::MemberArgs),
-    /// List, create, alter and drop namespaces, and set their replication, homes and automatic
-    /// failover.
+    /// List, create, alter, split and drop namespaces, and set their replication, homes and
+    /// automatic failover.
     Namespace(namespace::NamespaceArgs),
     /// Show, pause and cancel moves of replicas and leaders.
     ///

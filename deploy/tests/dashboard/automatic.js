@@ -74,6 +74,8 @@ test(async (open) => {
   const phone = await open(PHONE);
   await shows(phone.locator("#failover"), /Why not/);
   await assertFitsWidth(phone);
+  const voters = phone.locator("#failover .scroll");
+  assert.equal(await voters.evaluate((table) => table.scrollWidth - table.clientWidth), 0);
   await screenshot(phone, "automatic-no-witness");
   await phone.close();
 

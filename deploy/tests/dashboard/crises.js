@@ -47,6 +47,7 @@ test(async (open) => {
   await flotilla("failover", "--to", "east");
   await headline(page, "warn", /^Only one copy of default, 1-15 is left/, "failback");
   await shows(answer(page, "Data loss"), /^Acknowledged writes to .* may be missing/);
+  await shows(link(page, "east", "west"), /fenced .*Backlog – Caught up/);
   await screenshot(page, "crisis-one-copy");
 
   // Without its syncer, west cannot hear of the failover.

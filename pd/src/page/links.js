@@ -70,6 +70,9 @@ function facts(link, state, overview) {
   const hasBound = !from?.error && link.lag_seconds > 0;
   const atLeast = hasBound ? `≥ ${seconds(link.lag_seconds)}` : "unknown";
   const lag = currentLag(link, overview);
+  // A link that keeps no log for its peer, such as a fenced one, reports 0.
+  const backlog = link.backlog_entries;
+  const hasBacklog = isKnown && (backlog > 0 || lag === 0 || state === "live");
   const isLate = !from?.error && link.lag_seconds > (overview.rpo_seconds ?? Infinity);
   let pace = MOVING.includes(state) ? "not gaining yet" : "not moving";
   if (eta !== undefined) pace = "at the current pace";
@@ -82,8 +85,8 @@ function facts(link, state, overview) {
       safe > 0 && `${roughSeconds((overview.now_ms - safe) / 1000)} ago, conservative`),
     fact("Throughput", perSecond(number)(current("writes_per_second")),
       isKnown && `writes, ${perSecond(bytes)(current("bytes_per_second"))}`),
-    fact("Backlog", isKnown ? number(link.backlog_entries) : UNKNOWN,
-      isKnown && `entries, ${bytes(link.backlog_bytes)}`),
+    fact("Backlog", hasBacklog ? number(backlog) : UNKNOWN,
+      hasBacklog && `${backlog === 1 ? "entry" : "entries"}, ${bytes(link.backlog_bytes)}`),
     fact("Caught up in", roughSeconds(eta), isKnown && pace),
     fact("Backlog limit in", roughSeconds(limit),
       isKnown && (limit === undefined ? "not in sight" : "then a full sync"),

@@ -256,7 +256,8 @@ impl State {
             lines.push_of_groups(
                 self.is_in_staging(group.id),
                 format!(
-                    "group {} ({}, slots {}) has no leader, {} of {} replicas are up: {what_to_do}",
+                    "group {} (namespace `{}`, slots {}) has no leader, {} of {} replicas are up: \
+                     {what_to_do}",
                     group.id,
                     self.namespace_name(group),
                     group.slots,

@@ -446,8 +446,11 @@ fn links_verdict(clusters: &[ClusterView], groups: usize, links: &[LinkView]) ->
         return say(
             Level::Warn,
             format!(
-                "{}→{} is catching up, {} entries behind. Worst lag {lag}.",
-                link.from, link.to, link.backlog_entries
+                "{}→{} is catching up, {} {} behind. Worst lag {lag}.",
+                link.from,
+                link.to,
+                link.backlog_entries,
+                if link.backlog_entries == 1 { "entry" } else { "entries" }
             ),
         );
     }

@@ -76,6 +76,7 @@ fn a_damaged_majority_is_left_alone() {
 fn a_lost_replica_does_not_count_towards_the_quorum_of_a_leaderless_group() {
     let mut world = east();
     world.pass(SILENCE_MS + 500, &["n3"], &[]);
+    assert!(world.has_problem("group 1 (namespace `default`, slots 0-"));
     assert!(world.has_problem("has no leader, 1 of 3 replicas are up: start n"));
     world.lose_replicas("n3");
     assert!(world.has_problem("has no leader, 0 of 3 replicas are up: start any node"));
