@@ -64,6 +64,7 @@ pub enum RespError {
 
 /// What became of the writes of [`Client::overlap`].
 #[derive(Debug, Default)]
+#[doc(hidden)]
 pub struct Overlapped {
     /// When each write began. Later ones were certainly not sent.
     pub sent: Vec<Instant>,

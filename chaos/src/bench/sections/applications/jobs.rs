@@ -9,6 +9,7 @@ use tokio::process::Command;
 /// The programs of the job queues. Each runs `JOBS` jobs at `SERVER`, fails unless all of them
 /// complete in time, and prints the seconds that they took.
 #[derive(Debug, Clone)]
+#[doc(hidden)]
 pub struct JobPrograms {
     /// JavaScript source.
     pub bullmq: &'static str,

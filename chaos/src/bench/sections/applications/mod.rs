@@ -39,6 +39,7 @@ use loads::{Cost, Expiry, ONE_TAG, RANDOM_TAGS};
 use server::{Product, Server, TASKS};
 
 /// The workload that [`shared_connection`] measures.
+#[doc(hidden)]
 pub const SHARED_CONNECTION: &str = "shared-connection";
 /// The longest reason that a table shows for a control that does not run.
 const REASON_CHARS_MAX: usize = 160;
@@ -65,11 +66,13 @@ const WORKLOADS: [(&str, Load, u32); 8] = [
 ];
 
 /// The workloads of [`applications`], and [`SHARED_CONNECTION`].
+#[doc(hidden)]
 pub fn application_names() -> impl Iterator<Item = &'static str> {
     WORKLOADS.iter().map(|(name, ..)| *name).chain([SHARED_CONNECTION])
 }
 
 /// Measures the workloads on one node that `is_chosen` accepts.
+#[doc(hidden)]
 pub async fn applications(
     method: &Method,
     programs: &JobPrograms,

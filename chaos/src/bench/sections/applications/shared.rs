@@ -16,6 +16,7 @@ const DURATIONS: u32 = 3;
 const ROUND_TRIPS_MAX: f64 = 1.3;
 
 /// Measures SET in the source, which must be a home that waits for its peer.
+#[doc(hidden)]
 pub async fn shared_connection(method: &Method, linked: &Linked) -> Result<Figure> {
     let between = (&*linked.source.name, &*linked.peers[0].name);
     let duration = method.config.duration * DURATIONS;
