@@ -68,7 +68,6 @@ pub(crate) use replica_reads::ReplicaReads;
 #[doc(hidden)]
 pub use routes::RoutingTable as Places;
 pub use routes::{RoutingTable, Target};
-pub(crate) use series::SERIES_BYTES_MAX;
 pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::config::Config;

@@ -8,7 +8,7 @@
 use crate::router::exec::lost;
 use crate::router::transact::place_transaction;
 use crate::router::{Router, Target};
-use crate::server::{BatchLimits, Deadline, SessionView};
+use crate::server::{BatchLimits, Deadline, SERIES_BYTES_MAX, SessionView};
 use flotilla_group::messages::exec::{COMMANDS_MAX, Outcome, push_transaction};
 use flotilla_group::messages::forwarding::Step;
 use flotilla_protocol::command::Command;
@@ -17,9 +17,6 @@ use flotilla_topology::api::ClusterMap;
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use std::sync::Arc;
-
-/// The size of a series. Larger requests would gain nothing from sharing a sync.
-pub(crate) const SERIES_BYTES_MAX: usize = 1 << 20;
 
 /// Steps that are ready for the leader of their group.
 pub(super) struct Series {

@@ -19,6 +19,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+/// The size of pipelined transactions that form one request. Larger ones would gain nothing
+/// from sharing a sync.
+pub(crate) const SERIES_BYTES_MAX: usize = 1 << 20;
+
 /// A reply this small is never dropped: the error in its place would be no smaller.
 const TINY_REPLY_BYTES: usize = 160;
 

@@ -67,6 +67,7 @@ pub(crate) use backend::SCRIPT_TIME_LIMIT_NAMES;
 pub use backend::{Backend, ClientPort, SessionView};
 pub(crate) use batch::deletes_in_bulk;
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
+pub(crate) use batch_limits::SERIES_BYTES_MAX;
 pub(crate) use batch_limits::pipeline_too_large;
 pub use batch_limits::{BatchLimits, Executed};
 pub use blocked::{BlockedClient, Ended};

@@ -2,9 +2,8 @@
 //! their neighbours. In the sub-batch, an `EXEC` stands for each.
 
 use super::{Batch, Slot, take_part};
-use crate::router::SERIES_BYTES_MAX;
 use crate::server::backend::SessionView;
-use crate::server::batch_limits::{BatchLimits, Executed};
+use crate::server::batch_limits::{BatchLimits, Executed, SERIES_BYTES_MAX};
 use crate::server::forwarding::needs_home;
 use crate::server::releases::Releases;
 use crate::server::transaction::Closed;
