@@ -91,6 +91,7 @@ fn alert_rules_pass_their_tests_and_have_runbooks_and_real_metrics() {
     }
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     for name in words.filter(|word| word.starts_with("flotilla_")) {
+        let name = name.strip_suffix("_bucket").unwrap_or(name);
         assert!(manual.contains(&format!("| `{name}` |")), "{name} is no metric");
     }
 }
