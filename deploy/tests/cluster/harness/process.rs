@@ -53,7 +53,7 @@ fn cpu_seconds(pid: u64) -> Option<f64> {
     times.map(|ticks| Some(ticks.parse::<f64>().ok()? / 100.0)).sum()
 }
 
-/// The most memory that a process has had resident.
+/// The most memory that a process has had resident. Linux only estimates it, so it can fall a little.
 pub fn peak_mib(pid: u64) -> usize {
     proc_number(pid, "status", "VmHWM:") >> 10
 }

@@ -82,7 +82,7 @@ fn replies_beyond_the_limit_are_refused_before_they_take_memory() {
     assert_eq!([redis.call(&["EXISTS", "{a}new"]), redis.call(&["LLEN", "list"])], ["0", "50"]);
     let slices = pipeline(&node.address, &["GETRANGE a 0 0"; 1000]);
     assert!(slices.iter().all(|reply| show(reply) == "v"));
-    let grown = peak_mib(node.process.pid()) - before;
+    let grown = peak_mib(node.process.pid()).saturating_sub(before);
     assert!(grown < 300, "the node grew by {grown} MiB");
 }
 
@@ -137,7 +137,7 @@ fn flood_with_unread_replies(clients: usize, value_mib: usize, budget_mib: usize
         assert!(show(&large) == value);
         for (before, after) in before.into_iter().zip(peaks()) {
             // The margin is for caches and for the replies that threads are building.
-            assert!(after - before < budget_mib + 250, "a node grew from {before} to {after} MiB");
+            assert!(after < before + budget_mib + 250, "a node grew from {before} to {after} MiB");
         }
     }
     demo.stop();
