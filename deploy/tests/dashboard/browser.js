@@ -1,6 +1,6 @@
 // What the dashboard's tests share: Chromium, the demo's commands, and waiting for conditions.
 
-/* global KeyboardEvent, document, scrollTo */
+/* global KeyboardEvent, document, location, scrollTo */
 
 const assert = require("node:assert/strict");
 const { execFile } = require("node:child_process");
@@ -52,6 +52,14 @@ function shows(locator, pattern) {
     assert.match(text, pattern);
     return text.match(pattern);
   });
+}
+
+/** Goes to an address such as `nodes?cluster=east`, and waits for its view. */
+async function visit(page, address) {
+  await page.evaluate((hash) => (location.hash = hash), `#/${address}`);
+  await page.locator(`[data-view=${address.split("?")[0]}] #view > *`).last()
+    .waitFor({ state: "attached" });
+  return page;
 }
 
 const answer = (page, label) => page.locator(`#answers dt:text-is("${label}") + dd`);
@@ -140,5 +148,5 @@ async function test(body) {
 
 module.exports = {
   PHONE, answer, assertFitsWidth, chart, cluster, clusters, demo, eventually, flotilla, legend,
-  link, origin, readChart, screenshot, set, shows, sleep, test,
+  link, origin, readChart, screenshot, set, shows, sleep, test, visit,
 };

@@ -6,8 +6,9 @@ const assert = require("node:assert/strict");
 const { randomBytes } = require("node:crypto");
 const {
   answer, chart, cluster, demo, eventually, legend, link, origin, readChart, screenshot, set,
-  shows, sleep, test,
+  shows, sleep, test, visit,
 } = require("./browser.js");
+const { assertOverviewFits } = require("./layout.js");
 
 const CUT_SECONDS = Number(process.env.FLOTILLA_DASHBOARD_CUT_SECONDS ?? 15);
 const LAG_ERROR_MAX_SECONDS = 2;
@@ -39,7 +40,7 @@ async function checkOneLag(page) {
 
 /** The demo is younger than an hour, so the charts of that range start with its first sample. */
 async function checkChartsAreFilled(page) {
-  await page.goto(`${origin}/?range=3600`);
+  await page.goto(`${origin}/?range=3600#/replication`);
   const figure = lagChart(page, "east", "west");
   await eventually(async () => {
     const { start, series } = await (await page.request.get(`${origin}/api/v1/history`)).json();
@@ -49,7 +50,7 @@ async function checkChartsAreFilled(page) {
     await figure.press("Home");
     assert.equal((await legend(figure)).at, (start + empty) * 1000);
   });
-  await page.goto(`${origin}/?range=120`);
+  await page.goto(`${origin}/?range=120#/replication`);
 }
 
 async function healthy(page) {
@@ -63,14 +64,21 @@ async function healthy(page) {
     await shows(lagChart(page, from, to), /Half round trip 30 ms RPO 5 s/);
     // The demo delays each packet by 30 ms.
     await shows(chart(card, "Delivery time by stage"), /Network (2[89]|[3-5]\d) ms/);
-    await shows(cluster(page, from), /Commands [1-9]\d+.*Write p99 \d.*Disk free \d.*Version \d/);
-    await shows(cluster(page, from), /Stored Disk free .* s [\d.]+ \w*B [\d.]+ \w*B/);
   }
+  await checkOneLag(page);
+  await visit(page, "nodes");
+  for (const name of ["east", "west"]) {
+    await shows(cluster(page, name), /Commands [1-9]\d+.*Write p99 \d.*Disk free \d.*Version \d/);
+    await shows(cluster(page, name), /Stored Disk free .* s [\d.]+ \w*B [\d.]+ \w*B/);
+  }
+  await visit(page, "overview");
+  await shows(page.locator("#diagram"), /live \d+ ms live \d+ ms/);
   await shows(answer(page, "Writes"), /^Writes to default go to east and west/);
   await shows(answer(page, "Data loss"), /only those within the lag are at risk/);
   await shows(answer(page, "Next step"), /^Nothing to do/);
-  await checkOneLag(page);
+  await assertOverviewFits(page);
   await screenshot(page, "healthy");
+  await visit(page, "replication");
 }
 
 /** Returns when the link from east to west was cut, which is known to within `errorMs`. */
@@ -91,8 +99,11 @@ async function cut(page) {
   await shows(link(page, "east", "west"), /disconnected .*Backlog [1-9].*Backlog limit in \d/);
   await shows(link(page, "west", "east"), /unknown .*Lag unknown Safe time \d/);
   assert.equal((await legend(lagChart(page, "west", "east"))).value, null);
+  await visit(page, "overview");
+  await shows(page.locator("#diagram"), /disconnected .*\d s unknown/);
   await shows(answer(page, "Data loss"), /^Recent writes to default are at risk/);
   await screenshot(page, "cut");
+  await visit(page, "replication");
   return { at: before + errorMs, errorMs };
 }
 
@@ -121,8 +132,9 @@ async function checkChartedLag(page, { at, errorMs }) {
 
 async function recovered(page, { at }) {
   await shows(page.locator("h1"), /^All links live/);
-  await shows(page.locator("#events"), /link to west is live.*link to west is disconnected/);
   await shows(page.locator("#conflicts"), /(register|floor) a later .* (east|west) 1 /);
+  await visit(page, "events");
+  await shows(page.locator("#events"), /link to west is live.*link to west is disconnected/);
   // What west recorded during the cut has been copied since.
   await shows(page.locator("#events"), /west The link to east is disconnected/);
   const series = await (await page.request.get(`${origin}/api/v1/history?range=300`)).json();
@@ -142,15 +154,19 @@ async function hostileName(open) {
     const name = JSON.stringify(HOSTILE).slice(1, -1);
     await route.fulfill({ response, body: (await response.text()).replaceAll("east", name) });
   }));
-  await page.locator("#groups summary").first().click();
-  await page.locator("#consequences summary").click();
-  for (const part of [
-    "#answers", "#consequences", "#cluster", "#stakes", "#links", "#clusters", "#events",
-    "#groups table",
-  ]) {
-    await shows(page.locator(part), /<img src=x onerror=alert\(1\)>/);
+  for (const [view, parts] of Object.entries({
+    overview: ["#answers", "#cluster", "#diagram", "#recent"],
+    replication: ["#stakes", "#links"],
+    nodes: ["#clusters"],
+    "namespaces?name=default": ["#namespaces", "#groups table"],
+    "events?problems=all": ["#consequences", "#events"],
+  })) {
+    await visit(page, view);
+    for (const part of parts) {
+      await shows(page.locator(part).first(), /<img src=x onerror=alert\(1\)>/);
+    }
+    assert.equal(await page.locator("main img, main script").count(), 0);
   }
-  assert.equal(await page.locator("main img, main script").count(), 0);
   await screenshot(page, "hostile-name");
   await page.unrouteAll({ behavior: "ignoreErrors" });
   await page.close();
@@ -160,11 +176,13 @@ async function regionLost(page, open) {
   await demo("kill", "west");
   const killedAt = Date.now();
   await hostileName(open);
+  await visit(page, "replication");
   await shows(page.locator("h1"), /^east cannot reach west/);
   const [, time] = await shows(stake(page, 1), /west does not answer.* after .*?([\d:]{8}) at stake/);
   const day = 86400000;
   const before = (killedAt - Date.parse(`1970-01-01T${time}Z`)) % day;
   assert.ok(before < 10000, `the safe time ${time} is ${before} ms before the loss`);
+  await visit(page, "nodes");
   await shows(cluster(page, "west"), /unknown .*Commands – /);
   // East keeps the history of west up to the loss, and shows a gap from there on.
   await eventually(async () => {

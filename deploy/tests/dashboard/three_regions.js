@@ -5,8 +5,9 @@
 const assert = require("node:assert/strict");
 const {
   PHONE, assertFitsWidth, chart, cluster, demo, eventually, flotilla, legend, link, screenshot,
-  shows, test,
+  shows, test, visit,
 } = require("./browser.js");
+const { assertOverviewFits } = require("./layout.js");
 
 const NAMES = ["east", "west", "north"];
 
@@ -35,9 +36,10 @@ async function controls(page) {
     assert.ok(least <= seconds && seconds <= most, `the chart spans ${seconds} s`);
   });
   await spans(118, 122);
+  await figure.scrollIntoViewIfNeeded();
   const { x, y, width } = await figure.locator(".u-over").boundingBox();
   await page.mouse.move(x + width * 0.75, y + 20);
-  await shows(chart(cluster(page, "north"), "Commands"), /Commands \d\d:\d\d:\d\d/);
+  await shows(chart(link(page, "north", "west"), "Lag (log scale)"), /scale\) \d\d:\d\d:\d\d/);
   await page.mouse.down();
   await page.mouse.move(x + width - 1, y + 20, { steps: 4 });
   await page.mouse.up();
@@ -60,8 +62,11 @@ const brightness = (page) => page.evaluate(() =>
 test(async (open) => {
   const page = await open();
   await shows(page.locator("h1"), /^All links live/);
+  await assertOverviewFits(page);
+  await visit(page, "nodes");
+  for (const name of NAMES) await shows(cluster(page, name), /Commands [1-9]/);
+  await visit(page, "replication");
   for (const from of NAMES) {
-    await shows(cluster(page, from), /Commands [1-9]/);
     for (const to of NAMES.filter((name) => name !== from)) {
       await shows(link(page, from, to), /live .*Lag \d.*Safe time \d/);
     }
@@ -79,8 +84,13 @@ test(async (open) => {
   // It is refused until every link has recovered.
   await eventually(() => flotilla("namespace", "home", "default", "east"));
   await shows(page.locator(".stake").first(), /Home of default/);
+  await visit(page, "nodes");
   await shows(cluster(page, "west"), /default: home east, read-only here/);
+  await visit(page, "namespaces");
+  await shows(page.locator("#namespaces"), /default east open in east read-only in west, north/);
+  await visit(page, "events");
   await shows(page.locator("#events"), /The home of default is east/);
+  await visit(page, "overview");
   assert.ok((await brightness(page)) > 0.9);
   await page.emulateMedia({ colorScheme: "dark" });
   assert.ok((await brightness(page)) < 0.1);
@@ -89,8 +99,11 @@ test(async (open) => {
   await page.close();
 
   const phone = await open(PHONE);
+  await visit(phone, "replication");
   await shows(link(phone, "east", "west"), /Lag \d/);
   await link(phone, "east", "west").locator("summary").tap();
+  await assertFitsWidth(phone);
+  await visit(phone, "namespaces");
   await phone.locator("#groups summary").first().tap();
   await shows(phone.locator("#groups table"), /default/);
   await assertFitsWidth(phone);

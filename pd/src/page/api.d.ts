@@ -88,6 +88,7 @@ export interface Cluster {
   id: number;
   name: string;
   here: boolean;
+  asked: boolean;
   error: string | null;
   status: Status | null;
   leaders: Record<string, string | undefined>;
@@ -122,7 +123,8 @@ export interface Status {
     level?: number;
     nodes: Member[];
     syncers: Member[];
-    namespaces: { id: number; name: string; synced: boolean; split?: object }[];
+    namespaces: Namespace[];
+    placement?: { namespaces?: Record<string, Placement | undefined> };
     groups: Group[];
     peers: { id: number; name: string }[];
   };
@@ -132,7 +134,68 @@ export interface Status {
   facts?: {
     groups: { group: number; bytes: number; commands_per_second: number }[];
     disks?: Record<string, Disk | undefined>;
+    vitals?: Record<string, Vitals | undefined>;
+    namespace_sizes?: NamespaceSize[];
+    failover?: Record<string, FailoverPolicy | undefined>;
+    lost_leases?: { namespace: string }[];
+    unconfirmed?: string[];
   };
+}
+
+export interface Namespace {
+  id: number;
+  name: string;
+  partitions: number;
+  replicas: number;
+  synced: boolean;
+  from_peers?: boolean;
+  split?: { target: number };
+  options?: {
+    colocated?: boolean;
+    publish?: string;
+    routing?: "key" | { prefix: { delimiter: string; parts: number } };
+    expiration?: string;
+  };
+}
+
+export interface Placement {
+  datacenters?: string[];
+  leader_datacenter?: string;
+}
+
+export interface NamespaceSize {
+  namespace: string;
+  bytes: number;
+  unreported_groups: number;
+  max_bytes: number | null;
+  exceeded: boolean;
+}
+
+export interface FailoverPolicy {
+  automatic: boolean;
+  max_loss_ms: number;
+  waits: boolean;
+  strict: boolean;
+}
+
+export interface Vitals {
+  /** 100 is one core. */
+  cpu_percent?: number;
+  cpu_wait_micros?: number;
+  memory_bytes?: number;
+  log_sync_micros?: number;
+  throttled?: boolean;
+  errors_per_second?: number;
+  connections?: number;
+  /** Present only while the latency is high. */
+  slow?: Slow;
+}
+
+export interface Slow {
+  p99_micros: number;
+  cause: "cpu" | "log_sync" | "throttling" | "script" | "region" | "commit" | "other";
+  /** Where the wait happens. */
+  node?: string;
 }
 
 export interface Member {
@@ -177,6 +240,8 @@ export interface Disk {
 
 export interface Usage {
   commands_per_second: number;
+  reads?: { p99_seconds: number };
+  writes?: { p99_seconds: number };
   disk?: { free_bytes: number; total_bytes: number };
   replica_lag_seconds: number;
 }
@@ -215,4 +280,7 @@ export interface ClusterEvent {
   cluster: string;
   level: Level | "info";
   text: string;
+  /** Absent for a change of state. */
+  kind?: "takeover" | "lease" | "operator" | "client";
+  result?: string;
 }

@@ -1,59 +1,29 @@
 // A card for each cluster: its load, its operations, its homes and its members.
 
 import { chart } from "./chart.js";
-import { badge, fact, make, marked, quiet, table } from "./dom.js";
-import { bytes, count, names, number, perSecond, roughSeconds, seconds } from "./format.js";
+import { badge, fact, make, marked, quiet } from "./dom.js";
+import {
+  bytes, count, namespaceNames, number, perSecond, roughSeconds, seconds,
+} from "./format.js";
+import { memberTables, members } from "./members.js";
 
 /** @import { Cluster, Operation, Overview, Status } from "./api.js" */
 /** @import { Frame } from "./history.js" */
 
-/** The version of a member that reports none. */
-const UNREPORTED = "not reported";
-
 /**
+ * The last status of a PD that has stopped answering would pass for the present.
  * @param {Cluster} cluster
- * @param {Status} status
  */
-function members({ leaders }, { map, health, facts }) {
-  /** @type {(role: string, name: string) => string} */
-  const version = (role, name) =>
-    health?.versions?.find((it) => it.role === role && it.name === name)?.version ?? UNREPORTED;
-  const led = Object.values(leaders);
-  const nodes = map.nodes.map((node) => {
-    const hosted = map.groups.filter((group) => group.replicas.some((it) => it.node === node.name));
-    const duty = `leads ${led.filter((it) => it === node.name).length} of ${hosted.length}`;
-    return { ...node, role: "node", duty };
-  });
-  const syncers = map.syncers.map((syncer) => ({ ...syncer, role: "syncer", duty: "syncer" }));
-  const pds = (health?.members ?? []).filter((member) => member.role === "pd")
-    .map((pd) => ({ ...pd, datacenter: "", duty: pd.leads ? "PD leader" : "PD standby" }));
-  return [...nodes, ...syncers, ...pds].map((member) => ({
-    ...member,
-    version: version(member.role, member.name),
-    usage: member.role === "node" ? health?.usage?.[member.name] : undefined,
-    disk: member.role === "node" && member.alive ? facts?.disks?.[member.name] : undefined,
-  }));
+export function currentStatus({ error, status }) {
+  return error ? null : status;
 }
 
-/**
- * @param {string} cluster
- * @param {ReturnType<typeof members>} all
- */
-function memberTable(cluster, all) {
-  const isStretched = new Set(all.map((it) => it.datacenter).filter(Boolean)).size > 1;
-  const titles = ["Member", "Role", "Version", "#Commands", "#Replica lag", "#Stored", "#Disk free"];
-  return table(`Members of ${cluster}`, titles, all.map(({ usage, disk, ...member }) => [
-    [
-      badge(member.alive ? "ok" : "bad", member.alive ? member.name : `${member.name} is down`),
-      isStretched && quiet(` ${member.datacenter}`),
-    ],
-    quiet(member.duty),
-    quiet(member.version),
-    usage && perSecond(number)(usage.commands_per_second),
-    usage && roughSeconds(usage.replica_lag_seconds),
-    disk && bytes(disk.stored_bytes),
-    (disk ?? usage?.disk) && bytes((disk ?? usage?.disk)?.free_bytes),
-  ]));
+/** @param {Cluster} cluster */
+export function clusterBadge(cluster) {
+  const problems = currentStatus(cluster)?.problems;
+  if (!problems) return badge("unknown", "unknown");
+  if (problems.length === 0) return badge("ok", "healthy");
+  return badge(cluster.leaderless.length ? "bad" : "warn", count(problems.length, "problem"));
 }
 
 /** @param {Operation} operation */
@@ -82,7 +52,7 @@ function activities({ health }) {
     running.length === 0 && make("li", {}, quiet("No operation is running.")),
     paused && make("li", {}, badge("warn", "Automatic moves are paused")),
     ...[...homes].map(([where, all]) =>
-      make("li", {}, make("span", {}, ...marked(`${names(all)}: ${where}`)))));
+      make("li", {}, make("span", {}, ...marked(`\`${namespaceNames(all)}\`: ${where}`)))));
 }
 
 /**
@@ -155,33 +125,31 @@ function charts(name, frame) {
  * @param {Frame} frame
  */
 function card(cluster, overview, frame) {
-  // The last status of a PD that has stopped answering would pass for the present.
-  const status = cluster.error ? null : cluster.status;
+  const status = currentStatus(cluster);
   const all = status ? members(cluster, status) : [];
-  let [state, detail] = [badge("unknown", "unknown"), cluster.error ?? ""];
+  let detail = cluster.error ?? "";
   if (status) {
-    const { problems, map } = status;
+    const { map } = status;
     const led = map.groups.length - cluster.leaderless.length;
-    state = problems.length === 0 ? badge("ok", "healthy")
-      : badge(cluster.leaderless.length ? "bad" : "warn", count(problems.length, "problem"));
     detail = `${led} of ${count(map.groups.length, "group")} with a leader, `
       + `${count(map.namespaces.filter((it) => !it.split).length, "namespace")}.`;
   }
   return make("article", { class: "card cluster", "aria-label": `Cluster ${cluster.name}` },
     make("header", {},
       make("h3", {}, cluster.name, cluster.here && overview.links.length > 0 && quiet(" (here)")),
-      state),
+      clusterBadge(cluster)),
     make("p", { class: "detail" }, detail),
     facts((status && overview.current[cluster.name]) ?? {}, all, status),
     charts(cluster.name, frame),
-    status && memberTable(cluster.name, all),
+    ...(status ? memberTables(cluster.name, all) : []),
     status && activities(status));
 }
 
 /**
+ * @param {Cluster[]} shown
  * @param {Overview} overview
  * @param {Frame} frame
  */
-export function clusterCards(overview, frame) {
-  return overview.clusters.map((cluster) => card(cluster, overview, frame));
+export function clusterCards(shown, overview, frame) {
+  return shown.map((cluster) => card(cluster, overview, frame));
 }

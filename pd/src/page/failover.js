@@ -1,7 +1,7 @@
 // The cards of automatic failover: the lease, the voters, and whether a failover could happen now.
 
 import { badge, fact, make, marked, quiet, table } from "./dom.js";
-import { count, names, seconds } from "./format.js";
+import { count, namespaceNames, seconds } from "./format.js";
 
 /** @import { Automatic, Overview, Voter } from "./api.js" */
 
@@ -16,7 +16,7 @@ export function automatic({ failover }) {
 }
 
 /** @param {Voter} voter */
-function vote({ reachable, voting, refusal }) {
+export function vote({ reachable, voting, refusal }) {
   if (refusal) return badge("bad", "cannot vote");
   if (voting) return badge("ok", "votes");
   return reachable ? badge("warn", "does not vote yet") : badge("bad", "unreachable");
@@ -57,7 +57,7 @@ function card(namespaces, state) {
   };
   return make("article", { class: "card" },
     make("header", {},
-      make("h3", {}, ...marked(names(namespaces)), quiet(` home ${home}`)),
+      make("h3", {}, make("code", {}, namespaceNames(namespaces)), quiet(` home ${home}`)),
       headline(state)),
     obstacle && make("p", { class: "quiet" }, ...marked(`${why}: ${obstacle}.`)),
     make("dl", { class: "facts" },

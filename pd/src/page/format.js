@@ -35,6 +35,9 @@ export function roughSeconds(value) {
 }
 
 /** @type {Format} */
+export const micros = (value) => seconds(typeof value === "number" ? value / 1e6 : value);
+
+/** @type {Format} */
 export function bytes(value) {
   if (value === null || value === undefined) return UNKNOWN;
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
@@ -79,6 +82,43 @@ export function moment(at, withSeconds = true) {
   const date = new Date(at * 1000);
   const isToday = date.toDateString() === new Date().toDateString();
   return `${isToday ? "" : `${DAY.format(date)}, `}${timeOfDay(at, withSeconds)}`;
+}
+
+/**
+ * Puts the UTC times in a line of PD's into the browser's zone, like all others on the page. The
+ * names between its backquotes stay as they are.
+ * @param {string} line
+ */
+export function localTimes(line) {
+  return line.replace(/`[^`]*`|\d{4}-\d\d-\d\dT[\d:.]+Z/g, (part) =>
+    (part.startsWith("`") ? part : moment(Date.parse(part) / 1000)));
+}
+
+/**
+ * The order of namespaces: `default`, the numbered databases, and then the others.
+ * @param {string} a
+ * @param {string} b
+ */
+export function byName(a, b) {
+  return Number(b === "default") - Number(a === "default")
+    || a.localeCompare(b, "en", { numeric: true });
+}
+
+/**
+ * Namespaces as PD lists them, with ranges of databases: `default, 1-15`. The first few of many.
+ * @param {string[]} all
+ */
+export function namespaceNames(all) {
+  /** @type {string[][]} */
+  const runs = [];
+  for (const name of [...all].sort(byName)) {
+    const run = runs.at(-1);
+    if (run && /^\d+$/.test(name) && String(Number(name) - 1) === run.at(-1)) run.push(name);
+    else runs.push([name]);
+  }
+  const shown = runs.slice(0, 3).map((run) => (run[1] ? `${run[0]}-${run.at(-1)}` : run[0]));
+  const more = runs.slice(3).flat().length;
+  return shown.join(", ") + (more > 0 ? ` and ${more} more` : "");
 }
 
 /**

@@ -1,5 +1,6 @@
 // The table of each cluster's Raft groups.
 
+import { currentStatus } from "./clusters.js";
 import { badge, make, quiet, table } from "./dom.js";
 import { UNKNOWN, bytes, count, number, seconds } from "./format.js";
 import { stateBadge } from "./links.js";
@@ -10,10 +11,21 @@ import { stateBadge } from "./links.js";
 const ROWS_MAX = 256;
 
 /**
+ * The groups that serve a namespace.
+ * @param {Status} status
+ * @param {string} name
+ */
+export function groupsOf({ map }, name) {
+  const id = map.namespaces.find((namespace) => namespace.name === name)?.id;
+  return map.groups.filter((group) => group.namespace === id);
+}
+
+/**
  * @param {Cluster} cluster
  * @param {Status} status
+ * @param {Group[]} all
  */
-function groupTable(cluster, { map, links, health, facts }) {
+function groupTable(cluster, { map, links, health, facts }, all) {
   const loads = new Map(facts?.groups.map((load) => [load.group, load]));
   const reports = new Map(links.map((link) => [`${link.group}/${link.peer}`, link]));
   const lags = new Map(health?.lags.map((lag) => [`${lag.group}/${lag.peer}`, lag.seconds]));
@@ -21,8 +33,8 @@ function groupTable(cluster, { map, links, health, facts }) {
   const stopped = links.filter((link) => link.state !== "live").map((link) => link.group);
   const troubled = new Set([...cluster.leaderless, ...stopped]);
   const rank = (/** @type {Group} */ group) => Number(!troubled.has(group.id));
-  const isCut = map.groups.length > ROWS_MAX;
-  const groups = isCut ? [...map.groups].sort((a, b) => rank(a) - rank(b)) : map.groups;
+  const isCut = all.length > ROWS_MAX;
+  const groups = isCut ? [...all].sort((a, b) => rank(a) - rank(b)) : all;
   const linkCell = (/** @type {string} */ key) => {
     const [link, lag] = [reports.get(key), lags.get(key) ?? null];
     if (!link) return quiet(UNKNOWN);
@@ -57,16 +69,19 @@ function groupTable(cluster, { map, links, health, facts }) {
 }
 
 /**
- * A table can be large, so only those in `open` are built.
+ * A table can be large, so only those in `open` are built. Those of one namespace start open.
  * @param {Cluster[]} clusters
  * @param {boolean[]} open
+ * @param {string} [namespace] the only one whose groups are wanted
  */
-export function groupTables(clusters, open) {
+export function groupTables(clusters, open, namespace) {
   return clusters.map((cluster, n) => {
-    const status = cluster.error ? null : cluster.status;
-    const size = status ? count(status.map.groups.length, "group") : "unknown";
-    return make("details", { class: "card" },
-      make("summary", {}, cluster.name, quiet(` ${size}`)),
-      ...(status && open[n] ? groupTable(cluster, status) : []));
+    const status = currentStatus(cluster);
+    const groups = status && (namespace ? groupsOf(status, namespace) : status.map.groups);
+    const isOpen = open[n] ?? Boolean(namespace);
+    return make("details", { class: "card", open: isOpen },
+      make("summary", {}, cluster.name,
+        quiet(` ${groups ? count(groups.length, "group") : "unknown"}`)),
+      ...(status && groups?.length && isOpen ? groupTable(cluster, status, groups) : []));
   });
 }

@@ -28,10 +28,36 @@ const MOVING = ["live", "catching-up", "merging"];
 /** The time until the backlog limit is highlighted below this. */
 const LIMIT_NEAR_SECONDS = 3600;
 
+/**
+ * @param {string} state
+ * @returns {[level: string, word: string]}
+ */
+export function stateWords(state) {
+  return STATES[state] ?? ["unknown", state];
+}
+
 /** @param {string} state */
 export function stateBadge(state, suffix = "") {
-  const [level, word] = STATES[state] ?? ["unknown", state];
+  const [level, word] = stateWords(state);
   return badge(level, word + suffix);
+}
+
+/**
+ * Whether the sender's PD has stopped answering, so that the link's figures are old.
+ * @param {Link} link
+ * @param {Overview} overview
+ */
+function isStale(link, { clusters }) {
+  return clusters.some(({ name, error }) => name === link.from && error !== null);
+}
+
+/**
+ * @param {Link} link
+ * @param {Overview} overview
+ */
+export function linkState(link, overview) {
+  const isIdle = link.standing !== null && link.groups_wanted === 0;
+  return isStale(link, overview) ? "unknown" : (link.state ?? (isIdle ? "idle" : "unknown"));
 }
 
 /**
@@ -50,8 +76,28 @@ function reportedSafeTime(cluster, peer, direction) {
  * @param {Link} link
  * @param {Overview} overview
  */
-function currentLag(link, { clusters }) {
-  return clusters.find(({ name }) => name === link.from)?.error ? null : link.current_lag_seconds;
+function currentLag(link, overview) {
+  return isStale(link, overview) ? null : link.current_lag_seconds;
+}
+
+/**
+ * The lag, or else a lower bound of it, or else null.
+ * @param {Link} link
+ * @param {Overview} overview
+ */
+export function lagText(link, overview) {
+  if (isStale(link, overview)) return null;
+  if (link.current_lag_seconds !== null) return seconds(link.current_lag_seconds);
+  return link.lag_seconds > 0 ? `≥ ${seconds(link.lag_seconds)}` : null;
+}
+
+/**
+ * Whether it lags by more than the RPO.
+ * @param {Link} link
+ * @param {Overview} overview
+ */
+export function isLate(link, overview) {
+  return !isStale(link, overview) && link.lag_seconds > (overview.rpo_seconds ?? Infinity);
 }
 
 /**
@@ -67,20 +113,18 @@ function facts(link, state, overview) {
   const current = (/** @type {string} */ name) =>
     (isKnown ? overview.current[link.from]?.[`${name}@${link.to}`] : undefined);
   const [eta, limit] = [current("catch_up_seconds"), current("backlog_limit_seconds")];
-  const hasBound = !from?.error && link.lag_seconds > 0;
-  const atLeast = hasBound ? `≥ ${seconds(link.lag_seconds)}` : "unknown";
   const lag = currentLag(link, overview);
   // A link that keeps no log for its peer, such as a fenced one, reports 0.
   const backlog = link.backlog_entries;
   const hasBacklog = isKnown && (backlog > 0 || lag === 0 || state === "live");
-  const isLate = !from?.error && link.lag_seconds > (overview.rpo_seconds ?? Infinity);
+  const late = isLate(link, overview);
   let pace = MOVING.includes(state) ? "not gaining yet" : "not moving";
   if (eta !== undefined) pace = "at the current pace";
   if (link.merge_done !== null) pace = `full sync ${Math.round(link.merge_done * 100)} % done`;
   if (state === "live") pace = "up to date";
   return make("dl", { class: "facts" },
-    fact("Lag", lag === null ? atLeast : seconds(lag),
-      isLate ? "beyond the RPO" : isKnown && "oldest pending write", isLate),
+    fact("Lag", lagText(link, overview) ?? "unknown",
+      late ? "beyond the RPO" : isKnown && "oldest pending write", late),
     fact("Safe time", safe ? moment(safe / 1000) : "unknown",
       safe > 0 && `${roughSeconds((overview.now_ms - safe) / 1000)} ago, conservative`),
     fact("Throughput", perSecond(number)(current("writes_per_second")),
@@ -97,8 +141,9 @@ function facts(link, state, overview) {
  * @param {Link} link
  * @param {Overview} overview
  * @param {Frame} frame
+ * @param {boolean} isOpen whether the further charts are unfolded at first
  */
-function charts(link, overview, frame) {
+function charts(link, overview, frame, isOpen) {
   const common = { frame, subject: `${link.from} to ${link.to}` };
   const values = (/** @type {string} */ name) => frame.values(link.from, name, link.to);
   /** @type {(label: string, value: number | null, color: string) => import("./chart.js").Line[]} */
@@ -155,7 +200,7 @@ function charts(link, overview, frame) {
     }),
   ];
   const p99 = currentLag(link, overview) === null ? null : link.lag_p99_seconds;
-  return [lag, make("details", { open: overview.links.length <= 2 },
+  return [lag, make("details", { open: isOpen },
     make("summary", {}, "Stages, throughput, backlog and safe time"),
     make("p", { class: "detail" }, `Delivery time, p99 of the last minute: ${seconds(p99)}`),
     make("div", { class: "charts" }, ...more))];
@@ -173,15 +218,14 @@ function comparison({ different_slots: different, undecided_slots: undecided, ..
  * @param {Link} link
  * @param {Overview} overview
  * @param {Frame} frame
+ * @param {boolean} isOpen
  */
-function card(link, overview, frame) {
-  const isStale = overview.clusters.some((it) => it.name === link.from && it.error !== null);
-  const isIdle = link.standing !== null && link.groups_wanted === 0;
-  const state = isStale ? "unknown" : (link.state ?? (isIdle ? "idle" : "unknown"));
+function card(link, overview, frame, isOpen) {
+  const state = linkState(link, overview);
   // The lag of the whole link decides whether it is catching up, not the states of its groups.
   const isCounted = !["unknown", "idle", "live", "catching-up"].includes(state);
   const isPartly = isCounted && link.affected < link.groups_wanted;
-  const detail = isStale ? `The PD of ${link.from} does not answer.` : link.detail;
+  const detail = isStale(link, overview) ? `The PD of ${link.from} does not answer.` : link.detail;
   const note = MOVING.includes(state) ? comparison(link) : detail;
   return make("article", { class: "card link", "aria-label": `${link.from} to ${link.to}` },
     make("header", {},
@@ -189,19 +233,21 @@ function card(link, overview, frame) {
       link.standing === "returning" && badge("info", `${link.to} is returning`),
       stateBadge(state, isPartly ? ` in ${link.affected} of ${link.groups_wanted} groups` : "")),
     make("p", { class: "detail" }, ...(typeof note === "string" ? marked(note) : [note])),
-    ...(state === "idle" ? [] : [facts(link, state, overview), ...charts(link, overview, frame)]));
+    ...(state === "idle" ? []
+      : [facts(link, state, overview), ...charts(link, overview, frame, isOpen)]));
 }
 
 /**
  * Both directions of a link are neighbours, and the links of this cluster come first.
+ * @param {Link[]} shown
  * @param {Overview} overview
  * @param {Frame} frame
  */
-export function linkCards(overview, frame) {
+export function linkCards(shown, overview, frame) {
   const rank = (/** @type {Link} */ { from, to }) => {
     const [a, b] = [from, to].map((name) => overview.clusters.findIndex((it) => it.name === name));
     return (Math.min(a, b) * overview.clusters.length + Math.max(a, b)) * 2 + Number(a > b);
   };
-  const links = [...overview.links].sort((a, b) => rank(a) - rank(b));
-  return links.map((link) => card(link, overview, frame));
+  const links = [...shown].sort((a, b) => rank(a) - rank(b));
+  return links.map((link) => card(link, overview, frame, links.length <= 2));
 }

@@ -1,17 +1,16 @@
-// Asks PD for its data once a second, and shows it. There is no framework and no build step.
+// Asks PD for its data once a second, and shows the view that the address names.
+// There is no framework and no build step.
 
-import { clusterCards } from "./clusters.js";
+import { address, currentAddress } from "./address.js";
+import { narrow } from "./diagram.js";
 import { byId, draw, marked } from "./dom.js";
-import { failoverCards } from "./failover.js";
 import { moment, roughSeconds } from "./format.js";
-import { groupTables } from "./groups.js";
 import { Frame, History } from "./history.js";
-import { linkCards } from "./links.js";
-import { conflictViews, eventRows } from "./logs.js";
-import { stakeCards } from "./stakes.js";
-import { answerRows, problemList } from "./summary.js";
+import { answerRows } from "./summary.js";
+import { VIEWS } from "./views.js";
 
 /** @import { ClusterEvent, Overview } from "./api.js" */
+/** @import { View } from "./views.js" */
 
 const INTERVAL_MS = 1000;
 /** A hidden tab still shows the state in its title. */
@@ -30,15 +29,26 @@ const ranges = [...byId("ranges").querySelectorAll("input")];
 
 /** @type {Overview | null} */
 let overview = null;
-/** @type {ClusterEvent[]} */
-let events = [];
+/** @type {{ queries: string, list: ClusterEvent[] } | null} */
+let events = null;
+let route = currentRoute();
+/** Whether the view has yet to be drawn for the first time. */
+let isEntering = true;
 /** @type {[number, number] | null} */
 let zoom = null;
 let answeredAt = 0;
-/** Why the last requests for the overview and for the history failed, if they did. */
-const failures = { overview: "", history: "" };
+/** Why the last requests for the overview, the history and the events failed, if they did. */
+const failures = { overview: "", history: "", events: "" };
 /** The version of the page that PD served. */
 let pageVersion = "";
+
+/** An address that names no view shows the overview. */
+function currentRoute() {
+  const { name: wanted, query } = currentAddress();
+  const name = VIEWS.has(wanted) ? wanted : "overview";
+  const view = /** @type {View} */ (VIEWS.get(name));
+  return { name, query, view, eventQueries: view.eventQueries?.(query) ?? [] };
+}
 
 /**
  * @param {string} path
@@ -49,7 +59,7 @@ async function get(path, deadline = DEADLINE_MS) {
   const answer = await fetch(path, { signal, cache: "no-store" }).catch((error) => {
     throw new Error(error.name === "TimeoutError" ? "the request timed out" : "no connection");
   });
-  if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
+  if (!answer.ok) throw new Error(`HTTP status ${answer.status}`, { cause: answer.status });
   return answer.json();
 }
 
@@ -80,7 +90,7 @@ function showFreshness() {
   draw(byId("freshness"), [overview ? freshness : "connecting"]);
   const isSilent = isLate && failures.overview !== "";
   // Old advice may be wrong by now.
-  const summary = isSilent ? null : overview?.summary;
+  const summary = isSilent || route.name !== "overview" ? null : overview?.summary;
   byId("answers").hidden = !summary;
   draw(byId("answers"), summary ? answerRows(summary) : []);
   if (isSilent) {
@@ -93,38 +103,58 @@ function showFreshness() {
   }
   const mark = isStale || !overview ? MARKS.stale : MARKS[overview.verdict.level];
   const name = overview?.clusters[0]?.name;
-  document.title = [mark, name, name && "·", "Flotilla"].filter(Boolean).join(" ");
+  document.title = `${mark} ${[name, route.view.title, "Flotilla"].filter(Boolean).join(" · ")}`;
 }
 
 function show() {
   showFreshness();
   if (!overview || document.hidden) return;
   if (zoom && past.points && zoom[1] - past.points.step <= past.points.start) zoom = null;
-  const frame = new Frame(past.points, zoom);
+  const { view, query, eventQueries } = route;
+  const frame = new Frame(view.hasCharts ? past.points : null, zoom);
   byId("sections").hidden = false;
   draw(byId("cluster"), [overview.clusters[0]?.name]);
   draw(byId("source"), [`Reported by ${overview.pd}. Times are in this browser's time zone.`]);
-  byId("stakes-section").hidden = overview.stakes.length === 0;
-  draw(byId("stakes"), stakeCards(overview));
-  const problems = problemList(overview);
-  byId("problems").hidden = problems === null;
-  draw(byId("problems-title"), [problems?.title]);
-  draw(byId("problem-list"), problems?.content ?? []);
-  const failover = failoverCards(overview);
-  byId("failover-section").hidden = failover.length === 0;
-  draw(byId("failover"), failover);
   byId("unzoom").hidden = zoom === null;
   draw(byId("unzoom"), [zoom && `${moment(zoom[0])} to ${moment(zoom[1])}: reset zoom`]);
   const resolution = frame.step > 1 && "One point per minute";
   draw(byId("resolution"), [failures.history ? `No history: ${failures.history}` : resolution]);
-  byId("links-section").hidden = overview.links.length === 0;
-  draw(byId("links"), linkCards(overview, frame));
-  draw(byId("clusters"), clusterCards(overview, frame));
-  draw(byId("events"), eventRows(events));
-  byId("conflicts-section").hidden = overview.clusters.length < 2;
-  draw(byId("conflicts"), conflictViews(frame));
-  const open = [...byId("groups").querySelectorAll("details")].map((details) => details.open);
-  draw(byId("groups"), groupTables(overview.clusters, open));
+  byId("event-failure").hidden = !failures.events || eventQueries.length === 0;
+  draw(byId("event-failure"), [`The events are not up to date: ${failures.events}.`]);
+  const list = events?.queries === String(eventQueries) ? events.list : null;
+  draw(byId("view"), view.render({ overview, frame, query, events: list }));
+  if (isEntering) document.querySelector("[data-target]")?.scrollIntoView();
+  isEntering = false;
+}
+
+/** Sets up the frame of the page for the address. */
+function showRoute() {
+  const range = new URLSearchParams(location.search).get("range");
+  for (const input of ranges) input.checked = input.defaultChecked;
+  for (const input of ranges.filter(({ value }) => value === range)) input.checked = true;
+  for (const link of byId("views").querySelectorAll("a")) {
+    if (link.hash === address(route.name)) link.setAttribute("aria-current", "page");
+    else link.removeAttribute("aria-current");
+  }
+  document.body.dataset.view = route.name;
+  byId("main").setAttribute("aria-label", route.view.title);
+  byId("toolbar").hidden = byId("chart-help").hidden = !route.view.hasCharts;
+}
+
+/** A filter keeps the focus and the scroll position. Another view or namespace starts afresh. */
+function navigate() {
+  const before = route;
+  route = currentRoute();
+  showRoute();
+  if (route.name !== before.name || route.query.name !== before.query.name) {
+    isEntering = true;
+    byId("view").replaceChildren();
+    byId("main").focus({ preventScroll: true });
+    scrollTo(0, 0);
+  }
+  show();
+  wakeHistory();
+  wakeEvents();
 }
 
 async function refreshOverview() {
@@ -136,10 +166,25 @@ async function refreshOverview() {
 }
 
 async function refreshHistory() {
-  if (document.hidden) return;
+  if (document.hidden || !route.view.hasCharts) return;
   const range = Number(ranges.find((input) => input.checked)?.value);
   await past.refresh(range, (path) => get(path, HISTORY_DEADLINE_MS));
-  events = await get("api/v1/events");
+}
+
+async function refreshEvents() {
+  if (document.hidden) return;
+  const { eventQueries } = route;
+  /** @type {ClusterEvent[][]} */
+  const [first = [], ...others] = await Promise.all(eventQueries.map((query) =>
+    get(`api/v1/events?${query}`).catch((error) => {
+      // A PD from before the parameter `kind` refuses it, and has no such events.
+      if (error.cause === 400 && query.includes("kind=")) return [];
+      throw error;
+    })));
+  // The further queries are for events that may be too old for the first.
+  const known = new Set(first.map((event) => JSON.stringify(event)));
+  const older = others.flat().filter((event) => !known.has(JSON.stringify(event)));
+  events = { queries: String(eventQueries), list: [...first, ...older] };
 }
 
 let isShowDue = false;
@@ -180,14 +225,17 @@ function poll(name, refresh) {
   };
 }
 
-const wantedRange = new URLSearchParams(location.search).get("range");
-for (const input of ranges.filter(({ value }) => value === wantedRange)) input.checked = true;
+showRoute();
 const wakeOverview = poll("overview", refreshOverview);
 const wakeHistory = poll("history", refreshHistory);
+const wakeEvents = poll("events", refreshEvents);
 
+// Unlike `hashchange`, it also fires between two addresses that differ in the range.
+addEventListener("popstate", navigate);
 byId("ranges").addEventListener("change", () => {
   zoom = null;
-  history.replaceState(null, "", `?range=${ranges.find((input) => input.checked)?.value}`);
+  const range = ranges.find((input) => input.checked)?.value;
+  history.replaceState(null, "", `?range=${range}${location.hash}`);
   wakeHistory();
 });
 document.addEventListener("zoom", (event) => {
@@ -198,12 +246,14 @@ byId("unzoom").addEventListener("click", () => {
   zoom = null;
   showSoon();
 });
-byId("groups").addEventListener("toggle", showSoon, { capture: true });
+byId("view").addEventListener("toggle", showSoon, { capture: true });
+narrow.addEventListener("change", showSoon);
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", showSoon);
 document.addEventListener("visibilitychange", () => {
   if (document.hidden) return;
   wakeOverview();
   wakeHistory();
+  wakeEvents();
 });
 // An answer that is not drawn yet must not reach the headline before it reaches the cards.
 setInterval(() => isShowDue || showFreshness(), INTERVAL_MS);

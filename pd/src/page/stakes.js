@@ -2,11 +2,14 @@
 
 import { make, marked } from "./dom.js";
 import { automatic } from "./failover.js";
-import { count, moment, names, roughSeconds, seconds } from "./format.js";
+import { count, moment, namespaceNames, roughSeconds, seconds } from "./format.js";
 
 /** @import { ClusterStake, DatacenterStake, Overview } from "./api.js" */
 
 /** @typedef {{ title: string, answer: string, lines: (string | false)[] }} Card */
+
+/** @param {string[]} namespaces */
+const names = (namespaces) => `\`${namespaceNames(namespaces)}\``;
 
 /**
  * What would become of the namespaces whose home a cluster is.

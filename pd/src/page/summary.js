@@ -1,25 +1,22 @@
-// The three answers that lead the page, and the problems behind them. PD decides both.
+// The three answers that lead the overview, and the problems behind them. PD decides both.
 
-import { make, marked } from "./dom.js";
-import { count, moment } from "./format.js";
+import { address } from "./address.js";
+import { badge, make, marked } from "./dom.js";
+import { count, localTimes } from "./format.js";
 
 /** @import { Overview, Statement, Summary } from "./api.js" */
 
-/** Lines beyond these are folded away, so that they do not push the charts off the screen. */
-const LINES_SHOWN = 3;
-const UTC_TIME = /\d{4}-\d\d-\d\dT[\d:.]+Z/g;
+/** Lines beyond these are folded away, so that they do not push the events off the screen. */
+const LINES_SHOWN = 5;
+const LINES_ON_OVERVIEW = 2;
 
 /**
- * Times are put into the browser's zone, like all others on the page. Names stay as they are.
  * @param {string} label
  * @param {Statement} statement
  */
 function answer(label, { level, text }) {
-  const local = (/** @type {string} */ time) => moment(Date.parse(time) / 1000);
-  const parts = marked(text).map((part) =>
-    (typeof part === "string" ? part.replace(UTC_TIME, local) : part));
   return make("div", { "data-level": level },
-    make("dt", {}, label), make("dd", {}, make("span", {}, ...parts)));
+    make("dt", {}, label), make("dd", {}, make("span", {}, ...marked(localTimes(text)))));
 }
 
 /** @param {Summary} summary */
@@ -37,18 +34,19 @@ function list(lines) {
  * @param {string} id
  * @param {string} title
  * @param {string[]} lines
+ * @param {boolean} open
  */
-function fold(id, title, lines) {
-  return make("details", { id, hidden: lines.length === 0 },
+function fold(id, title, lines, open) {
+  return make("details", { id, open, hidden: lines.length === 0 },
     make("summary", {}, title), list(lines));
 }
 
 /**
- * Problems with a cause of their own come first. Those that follow from a crisis are folded, with
- * the further crises, which all have the same remedy. Null if there is nothing to list.
+ * Tells the problems with a cause of their own from those that follow from a crisis. Further crises
+ * count as the latter, since they all have the same remedy.
  * @param {Overview} overview
  */
-export function problemList({ clusters, crises, summary, verdict }) {
+function findings({ clusters, crises, summary, verdict }) {
   const consequent = crises.map(({ text }) => text).filter((text) => text !== verdict.sentence);
   // Without the answers, nothing else would name the remedy.
   /** @type {string[]} */
@@ -63,16 +61,50 @@ export function problemList({ clusters, crises, summary, verdict }) {
       (indexes.get(name)?.includes(n) ? consequent : problems).push(prefix + line));
     notes.push(...(status.health?.notices ?? []).map((line) => `${prefix}note: ${line}`));
   }
+  return { problems, notes, consequent };
+}
+
+/** @param {string[]} consequent */
+const follow = ({ length }) =>
+  `${count(length, "problem follows", "problems follow")} from the state of the regions`;
+
+/**
+ * Null if there is nothing to list.
+ * @param {Overview} overview
+ * @param {boolean} isUnfolded
+ */
+export function problemList(overview, isUnfolded) {
+  const { problems, notes, consequent } = findings(overview);
   const lines = [...problems, ...notes];
   if (lines.length + consequent.length === 0) return null;
   const more = lines.slice(LINES_SHOWN);
-  const follow = count(consequent.length, "problem follows", "problems follow");
   return {
     title: problems.length + consequent.length > 0 ? "Problems" : "Notes",
     content: [
       list(lines.slice(0, LINES_SHOWN)),
-      fold("more-problems", `${more.length} more`, more),
-      fold("consequences", `${follow} from the state of the regions`, consequent),
+      fold("more-problems", `${more.length} more`, more, isUnfolded),
+      fold("consequences", follow(consequent), consequent, isUnfolded),
     ],
   };
+}
+
+/**
+ * The overview's card: the counts, the first lines, and a link to all.
+ * @param {Overview} overview
+ */
+export function problemDigest(overview) {
+  const { problems, notes, consequent } = findings(overview);
+  const total = problems.length + consequent.length;
+  const counts = [total > 0 && count(total, "problem"), notes[0] && count(notes.length, "note")];
+  const title = counts.filter(Boolean).join(", ");
+  const lines = [...problems, ...(consequent[0] ? [`${follow(consequent)}.`] : []), ...notes];
+  // The verdict also covers what no cluster lists, such as a lag beyond the RPO.
+  const none = overview.verdict.level === "ok"
+    ? badge("ok", "No problems") : badge("info", "No further problems");
+  return make("section", { id: "digest", class: "card digest", "aria-label": "Problems and notes" },
+    make("header", {},
+      make("h2", {}, title ? badge(total > 0 ? "warn" : "info", title) : none),
+      title && make("a", { href: address("events", { problems: "all" }) }, "Full list")),
+    make("ul", {}, ...lines.slice(0, LINES_ON_OVERVIEW).map((line) =>
+      make("li", { class: "clamped" }, ...marked(line)))));
 }

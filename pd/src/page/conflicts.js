@@ -1,10 +1,9 @@
-// The list of events, and conflicts by kind. Neither has keys or values.
+// Conflicts by kind. They name no keys or values.
 
 import { chart } from "./chart.js";
 import { make, marked, quiet, table } from "./dom.js";
 import { moment, number } from "./format.js";
 
-/** @import { ClusterEvent } from "./api.js" */
 /** @import { Frame } from "./history.js" */
 
 /** @type {Record<string, string | undefined>} What won, for each kind of conflict. */
@@ -15,31 +14,6 @@ const KINDS = {
   floor: "a later delete or overwrite",
   replaced: "a peer's later write",
 };
-
-/**
- * Keeps the newest of equal events, with their number.
- * @param {ClusterEvent[]} events newest first
- */
-function folded(events) {
-  /** @type {Map<string, ClusterEvent & { times: number }>} */
-  const lines = new Map();
-  for (const event of events) {
-    const key = JSON.stringify([event.cluster, event.text]);
-    const newest = lines.get(key) ?? { ...event, times: 0 };
-    lines.set(key, { ...newest, times: newest.times + 1 });
-  }
-  return [...lines.values()];
-}
-
-/** @param {ClusterEvent[]} events */
-export function eventRows(events) {
-  if (events.length === 0) return [make("li", {}, quiet("No events yet."))];
-  return folded(events).map(({ at, cluster, level, text, times }) => make("li", {},
-    make("time", { datetime: new Date(at * 1000).toISOString() }, moment(at)),
-    quiet(cluster),
-    make("span", { class: "event", "data-level": level },
-      ...marked(text), times > 1 && quiet(` ${times} times`))));
-}
 
 /** @param {Frame} frame */
 export function conflictViews(frame) {
