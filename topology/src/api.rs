@@ -4,11 +4,13 @@
 //! The [`ClusterMap`] is the single versioned state that nodes, syncers and tools share. Everything
 //! in it is desired state: nodes and group leaders converge to it on their own, idempotently.
 
+mod activity;
 mod archives;
 mod beside_options;
 mod calls;
 mod checkpoints;
 mod clocks;
+mod events;
 mod forwarding;
 mod health;
 mod homes;
@@ -31,6 +33,11 @@ mod transfers;
 mod usage;
 mod users;
 
+#[doc(hidden)]
+pub use activity::{
+    ActivityRequest, Cause, Hot, NodeActivity, ProcessReport, SlowRequest, Slowness, Vitals,
+    WaitSpan, Waited, WaitsRequest,
+};
 pub use archives::{ArchiveStatus, LockedKey};
 pub use calls::{Assignment, Call, PdCall, PdRequest, PdResponse, Response};
 pub use checkpoints::{
@@ -38,6 +45,10 @@ pub use checkpoints::{
 };
 #[doc(hidden)]
 pub use clocks::ClockJump;
+#[doc(hidden)]
+pub use events::{
+    CallResult, ClusterEvent, Event, EventCaller, EventKind, EventLevel, EventsRequest,
+};
 pub use forwarding::{ForwardingFault, ForwardingReport};
 pub use health::{
     ClusterHealth, GroupLag, LinkLag, LogLag, MemberHealth, NodeReport, RESTORE_PROBLEM_PREFIX,

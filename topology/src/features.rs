@@ -104,6 +104,7 @@ features! {
     ReplacedCopies:     SIX,   Cluster, "giving an unused copy other partitions";
     StoredComparisons:  SIX,   Cluster, "resuming a forced rejoin";
     Series:             SIX,   Cluster, "pipelined transactions and overlapping batches through other nodes";
+    StoredEvents:       SIX,   Cluster, "events in PD's store";
     CollectedDeletes:   SIX,   Linked,  "collected deletes in cut-off files";
     RefillTombstones:   SIX,   Linked,  "deletes in refills";
     CounterExpiry:      SIX,   Linked,  "the expiry of a surviving hash counter";

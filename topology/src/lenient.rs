@@ -117,6 +117,15 @@ pub fn millis<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result
     rewritten(from, |value| whole_units(&value, 1.0, "milliseconds"))
 }
 
+/// Whole microseconds, or -1.
+#[doc(hidden)]
+pub fn micros<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<T, D::Error> {
+    rewritten(from, |value| match value {
+        _ if text(&value, "").is_ok_and(|text| text == "-1") => Ok(Value::Integer(-1)),
+        _ => whole_units(&value, 0.001, "microseconds"),
+    })
+}
+
 /// Milliseconds, for an `f64`.
 pub fn fractional_millis<'de, D: Deserializer<'de>, T: DeserializeOwned>(
     from: D,

@@ -28,3 +28,9 @@ pub mod text;
 pub mod threads;
 pub mod ticks;
 pub mod time;
+
+#[doc(hidden)]
+pub mod events;
+
+#[doc(hidden)]
+pub mod waits;

@@ -38,7 +38,7 @@ pub(crate) fn render(recorder: &PrometheusHandle, with_deprecated: bool) -> Stri
     metrics::gauge!("flotilla_clock_jump_ignored_seconds").set(jump_ms as f64 / 1e3);
     let (version, level) = (env!("CARGO_PKG_VERSION"), FormatLevel::CURRENT.to_string());
     metrics::gauge!("flotilla_build_info", "version" => version, "format_level" => level).set(1.0);
-    let mut text = recorder.render();
+    let mut text = crate::subjects::retain(recorder.render());
     if !with_deprecated {
         text = text.split_inclusive('\n').filter(|line| !is_deprecated(line)).collect();
     }

@@ -17,6 +17,7 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::get;
+use flotilla_topology::api::ProcessReport;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use std::io;
 use std::net::SocketAddr;
@@ -80,6 +81,22 @@ pub fn install_metrics() -> PrometheusHandle {
 pub fn drain_histograms() {
     exposition::flush_buffered();
     METRICS.get().into_iter().for_each(PrometheusHandle::run_upkeep);
+}
+
+static SETTINGS: OnceLock<String> = OnceLock::new();
+
+/// Sets the settings of [`process_report`], which must hold no password. The first call counts.
+#[doc(hidden)]
+pub fn report_settings(text: String) {
+    SETTINGS.get_or_init(|| text);
+}
+
+/// The settings and the metrics of this process, as far as it has any.
+#[doc(hidden)]
+pub async fn process_report() -> ProcessReport {
+    let render = || METRICS.get().map(|handle| exposition::render(handle, false));
+    let metrics = tokio::task::spawn_blocking(render).await.ok().flatten().unwrap_or_default();
+    ProcessReport { settings: SETTINGS.get().cloned().unwrap_or_default(), metrics }
 }
 
 /// The health status of a process.

@@ -11,3 +11,6 @@ pub mod http_client;
 pub mod pd_client;
 pub mod tls;
 pub mod transport;
+
+#[doc(hidden)]
+pub mod subjects;

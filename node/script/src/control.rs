@@ -1,5 +1,6 @@
 //! What other threads can do to the calls of one sandbox: set their time limit, and kill them.
 
+use crate::Digest;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,6 +56,8 @@ pub struct Control {
     pub time_limit: TimeLimit,
     /// The call that can be killed, whether it has been, and when it began.
     running: Mutex<Option<(CallKind, bool, Instant)>>,
+    /// The script of the last call, and the name of its function or nothing.
+    named: Mutex<(Option<Digest>, String)>,
 }
 
 impl Control {
@@ -73,6 +76,24 @@ impl Control {
     pub fn long_call(&self) -> Option<(CallKind, Duration)> {
         let (kind, _, began) = (*self.running.lock())?;
         Some((kind, began.elapsed()))
+    }
+
+    /// Notes which script, or which function of a library, is about to run.
+    #[doc(hidden)]
+    pub fn name_call(&self, digest: Digest, function: Option<&str>) {
+        let (script, name) = &mut *self.named.lock();
+        *script = Some(digest);
+        name.clear();
+        name.push_str(function.unwrap_or_default());
+    }
+
+    /// The name of the last call's function, or else the digest of its script.
+    #[doc(hidden)]
+    pub fn call_name(&self) -> String {
+        match &*self.named.lock() {
+            (Some(digest), name) if name.is_empty() => digest.to_string(),
+            (_, name) => name.clone(),
+        }
     }
 
     /// Allows the current call to be killed, and returns whether it has been.

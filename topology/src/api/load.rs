@@ -61,6 +61,18 @@ pub struct NodeLoad {
     /// The gates that refuse or hold writes at this node, unless PD knows them from the map.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub closed_gates: ClosedGates,
+    /// For each of `scripts`, the digest of the script or the name of the function.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub script_names: Vec<String>,
+    /// The groups of the databases from 1 on that it leads, and that have no row of any key.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub empty: Vec<GroupId>,
+    /// `None` from releases before 0.6.0.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vitals: Option<Box<super::Vitals>>,
 }
 
 /// By the name of a gate, the namespaces in which it is closed.

@@ -129,6 +129,14 @@ pub struct Facts {
     /// By namespace and by gate, the live nodes that report it as refusing or holding writes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub closed_gates: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    /// The databases from 1 on that are known to have no key and no tombstone.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub empty_databases: Vec<String>,
+    /// The CPU, memory and waits of each live node, by name.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub vitals: BTreeMap<String, super::Vitals>,
 }
 
 /// How a namespace fails over, as `flotilla namespace home` has set it. The default is manual.

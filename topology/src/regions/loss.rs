@@ -5,7 +5,7 @@
 
 use super::summary::Sentence;
 use super::{Defect, Question, Regions, Severity, Statement};
-use crate::api::{ClusterStatus, HomeState, LosslessTakeover};
+use crate::api::{ClusterStatus, Facts, HomeState, LosslessTakeover};
 use crate::ids::ClusterId;
 use serde::Serialize;
 
@@ -45,7 +45,13 @@ impl Regions<'_> {
         })
     }
 
-    pub(super) fn takeover(&self, namespace: &str) -> Option<Takeover> {
+    /// The takeovers and failovers whose old home has not rejoined.
+    #[doc(hidden)]
+    pub fn takeovers(&self) -> Vec<Takeover> {
+        self.namespaces(|_| true).into_iter().filter_map(|name| self.takeover(name)).collect()
+    }
+
+    fn takeover(&self, namespace: &str) -> Option<Takeover> {
         let known = self.home(namespace)?;
         let (home, from) = (known.home.cluster, known.failed_over_from?);
         let own = self.statuses.get(&home).filter(|own| own.awaits(from))?;
@@ -71,12 +77,25 @@ impl Regions<'_> {
             let clusters = self.clusters().into_iter();
             clusters.filter_map(|id| self.past_loss(id, name, takeover)).collect()
         });
+        // After a failover there is much to say, and the databases that nobody uses would bury it.
+        let has_failed_over =
+            |name: &&str| self.home(name).is_some_and(|it| it.failed_over_from.is_some());
+        let is_long = namespaces.iter().any(has_failed_over);
+        let used = namespaces.iter().copied().filter(|name| !is_long || !self.is_empty(name));
+        let used = Vec::from_iter(used);
+        let namespaces = if used.is_empty() { namespaces } else { &used };
         loss.push_each(namespaces, |name| Vec::from_iter(self.after_rejoin(name)));
         if let Some(name) = self.keeps_cut_off_file() {
             let sentence = format!("`{name}` keeps a file of writes that a takeover has undone.");
             loss.push(Severity::Warn, &sentence);
         }
         loss.push_each(namespaces, |name| vec![self.risk(name)]);
+    }
+
+    /// Whether every cluster says that a database is empty.
+    fn is_empty(&self, database: &str) -> bool {
+        let says_so = |facts: &Facts| facts.empty_databases.iter().any(|it| it == database);
+        self.clusters().iter().all(|id| self.facts.get(id).is_some_and(says_so))
     }
 
     /// The name of a cluster whose PD has saved writes in an automatic return.

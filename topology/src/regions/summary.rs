@@ -99,7 +99,7 @@ impl Regions<'_> {
     /// `silent` has the names of the clusters that were asked and have not answered.
     pub fn summary(&self, silent: &[String]) -> Summary {
         let (crises, namespaces) = (self.crises(), self.namespaces(|_| true));
-        let takeovers = Vec::from_iter(namespaces.iter().filter_map(|name| self.takeover(name)));
+        let takeovers = self.takeovers();
         let mut writes = Statement { level: Severity::Ok, text: String::new() };
         let mut loss = writes.clone();
         if self.statuses.is_empty() {

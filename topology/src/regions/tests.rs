@@ -464,3 +464,22 @@ fn an_idle_home_dates_its_copy_by_what_its_standby_has_acknowledged() {
         assert_eq!(Regions::of([&east, &west]).newest_copy(EAST, &[WEST], "jobs"), newest);
     }
 }
+
+#[test]
+fn after_a_failover_the_loss_leaves_out_a_database_that_is_empty_everywhere() {
+    let mut both = healthy();
+    for at in &mut both {
+        assign(
+            at,
+            WEST,
+            if at.map.cluster == WEST { HomeState::Open } else { HomeState::ReadOnly },
+        );
+        add_carts(at, at.map.homes[0].home);
+        at.map.homes.iter_mut().for_each(|home| home.failed_over_from = Some(EAST));
+    }
+    let names_carts = |all: &[Status]| Regions::of(all).summary(&[]).loss.text.contains("carts");
+    both[1].facts.empty_databases.push("carts".into());
+    assert!(names_carts(&both) && names_carts(&both[1..]));
+    both[0].facts.empty_databases.push("carts".into());
+    assert!(!names_carts(&both));
+}

@@ -243,6 +243,7 @@ pub struct Leader {
     pub(crate) scripts: Arc<Control>,
     /// Calls of scripts that mixed slots although their declared keys did not, by command.
     pub(crate) mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
+    pub(crate) waits: Arc<flotilla_base::waits::Waits>,
     /// Makes SPOP uniform, and lets scans in scripts and transactions resume without a search.
     marks: ScanCache,
     /// A restore is loading, so client commands are refused.
@@ -273,6 +274,7 @@ impl Leader {
             sandbox: None,
             scripts: Arc::default(),
             mixed_scripts: Arc::default(),
+            waits: Arc::default(),
             marks: ScanCache::default(),
             restore_lock: false,
             split: Default::default(),

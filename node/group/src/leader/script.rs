@@ -23,6 +23,7 @@ use flotilla_protocol::acl::Rights;
 use flotilla_protocol::command::{Command, Flags, Id};
 use flotilla_protocol::resp::Reply;
 use flotilla_script::{Digest, Invocation, Sandbox, ScriptFlags, Stop};
+use flotilla_topology::api::Cause;
 use host::Commands;
 use std::io;
 use std::time::{Duration, Instant};
@@ -114,7 +115,9 @@ impl Leader {
             Id::Function => self.function(rows, clock, command, draft, &mut sandbox)?,
             _ => self.call(rows, clock, command, draft, &mut sandbox)?,
         };
-        self.large.add_script_time(self.run.now() - began);
+        let now = self.run.now();
+        self.large.add_script_time(now - began);
+        self.waits.record(Cause::Script, began, now);
         match ended {
             // Dropping the sandbox frees whatever the script had allocated.
             Ended::Stopped(_) if !draft.is_postponed() => {
@@ -180,6 +183,7 @@ impl Leader {
         let Ok(rights) = rights.transpose() else {
             return Ok(Ended::Replied(Reply::error("ERR the caller's rights cannot be read")));
         };
+        self.scripts.name_call(program.digest, program.function.as_deref());
         let (end, mixed) = (None, false);
         let mut host =
             Commands { leader: self, rows, clock, draft, caller, rights, may_write, end, mixed };

@@ -167,6 +167,13 @@ pub fn unwrap_script_error(reply: Reply) -> Reply {
     }
 }
 
+/// The digest of a sealed script, or the name of a function, given its second and last arguments.
+#[doc(hidden)]
+pub fn called_name(target: &Bytes, seal: &Bytes) -> Option<Bytes> {
+    let digest = ScriptSeal::decode(seal).ok()?.digest;
+    Some(digest.map_or_else(|| target.clone(), |digest| digest.to_string().into()))
+}
+
 /// The digest of a sealed script whose body is worth leaving out.
 pub fn long_body(command: &Command) -> Option<Digest> {
     ScriptSeal::of(command)?.digest.filter(|_| has_long_body(command))

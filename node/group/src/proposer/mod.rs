@@ -281,6 +281,11 @@ impl Proposer {
         self.stopped
     }
 
+    /// Since when the oldest entry is in flight.
+    pub(crate) fn in_flight_since(&self) -> Option<Instant> {
+        self.flights.front().map(|flight| flight.since)
+    }
+
     /// Whether no entry is in flight and no leadership confirmation is pending. The next proposer
     /// must not start earlier, because it reuses the job ids.
     pub fn is_drained(&self) -> bool {

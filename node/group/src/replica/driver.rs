@@ -25,11 +25,13 @@ use crate::replica::transfer::{LeaderTransfer, RECHECK_INTERVAL};
 use arc_swap::ArcSwap;
 use flotilla_base::clock;
 use flotilla_base::threads::Turns;
+use flotilla_base::waits::Waits;
 use flotilla_engine::rocks::Engine;
 use flotilla_engine::rows::{FrozenRows, TabletRows, UnsettledRows};
 use flotilla_eval::large_writes::StepLimits;
 use flotilla_raft::{ChangeError, Completion, Completions, RaftGroup, RaftRole, RaftStatus};
 use flotilla_script::Control;
+use flotilla_topology::api::Cause;
 use flotilla_topology::api::NamespaceHome;
 use flotilla_topology::features::Feature;
 use flotilla_topology::policy::{FormatLevel, SharedPolicy};
@@ -101,6 +103,7 @@ pub(crate) struct Evaluator {
     pub(super) lease: Arc<LeaseSlot>,
     pub(super) scripts: Arc<Control>,
     pub(super) mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
+    pub(super) waits: Arc<Waits>,
     pub(super) snapshot_refused: SnapshotRefused,
     pub(super) old_values: Arc<Published>,
 }
@@ -151,6 +154,7 @@ impl Evaluator {
             lease: Arc::default(),
             scripts: Arc::default(),
             mixed_scripts: Arc::default(),
+            waits: Arc::default(),
             snapshot_refused: Arc::default(),
             old_values: Arc::default(),
         }
@@ -260,6 +264,7 @@ impl Evaluator {
             leader.scripts = self.scripts.clone();
             leader.split.order = Arc::clone(&self.split_order);
             leader.mixed_scripts = self.mixed_scripts.clone();
+            leader.waits = self.waits.clone();
             leader.large.limits = Some(StepLimits::DEFAULT);
             leader.large.snapshot_refused = Arc::clone(&self.snapshot_refused);
             leader.large.old.published = Arc::clone(&self.old_values);
@@ -427,6 +432,9 @@ impl Evaluator {
             {
                 self.raft.announce_commit(at.index);
             }
+            if let Some(since) = leader.run.in_flight_since() {
+                self.waits.record(Cause::Commit, since, self.busy);
+            }
             leader.run.complete(completion.tag, verdict);
         }
     }
@@ -538,8 +546,10 @@ impl Evaluator {
             work => leader.evaluate_with(&self.rows, clock, work, claim.as_deref()),
         };
         drop(prefetch);
-        if leader.has_proposals() && clock.now.elapsed() >= LONG_EVALUATION {
-            self.completed_at = Instant::now();
+        let now = Instant::now();
+        self.waits.record(Cause::Cpu, clock.now, now);
+        if leader.has_proposals() && now - clock.now >= LONG_EVALUATION {
+            self.completed_at = now;
         }
         self.stop_on_error(evaluated);
         self.propose().await;
@@ -560,8 +570,10 @@ impl Evaluator {
         let in_background = !self.has_client_work && leader.maintenance.only_ticks();
         for proposal in leader.take_proposals() {
             // A pause is never extended, or the leader's own maintenance could starve queued work.
-            let pause = pause_after(proposal.bytes.len(), self.engine.throttle(), Instant::now());
+            let now = Instant::now();
+            let pause = pause_after(proposal.bytes.len(), self.engine.throttle(), now);
             self.paused_until = self.paused_until.or(pause);
+            self.paused_until.inspect(|until| self.waits.record(Cause::Throttling, now, *until));
             let proposed = if in_background {
                 self.raft.propose_in_background(proposal.bytes, term, proposal.seq).await
             } else {

@@ -13,7 +13,7 @@ use flotilla_failover::clock::boot_ms;
 use flotilla_failover::confirmation::Released;
 use flotilla_failover::lease::Lease;
 use flotilla_failover::pacing::LogPoint;
-use flotilla_topology::api::Home;
+use flotilla_topology::api::{Cause, Home};
 use flotilla_topology::stamp::Hlc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,12 +138,16 @@ impl LeaseSlot {
             let (inner, outcomes) = oneshot::channel();
             let answer = std::mem::replace(answer, inner);
             let (permission, applied) = (self.0.subscribe(), applied.clone());
+            let waits = leader.waits.clone();
             tokio::spawn(async move {
                 // If the evaluator has dropped the work, so is its answer.
                 let Ok(mut outcomes) = outcomes.await else { return };
                 let end = applied.borrow().log_point();
                 send_ahead(provisional.filter(|_| guarded.guard.waits), &mut outcomes);
-                let _ = answer.send(release(outcomes, permission, &guarded, end).await);
+                let began = std::time::Instant::now();
+                let outcomes = release(outcomes, permission, &guarded, end).await;
+                waits.record(Cause::Region, began, std::time::Instant::now());
+                let _ = answer.send(outcomes);
             });
         }
     }

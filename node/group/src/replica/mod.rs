@@ -139,6 +139,9 @@ pub struct Group {
     pub scripts: Arc<flotilla_script::Control>,
     /// Calls of scripts that mixed slots although their declared keys did not, by command.
     pub mixed_scripts: Arc<crate::tally::Tally<&'static str>>,
+    /// What its requests have lately waited for, while this replica led.
+    #[doc(hidden)]
+    pub waits: Arc<flotilla_base::waits::Waits>,
     snapshot_refused: SnapshotRefused,
     old_values: Arc<Published>,
     scans: ScanCache,
@@ -196,6 +199,7 @@ impl Group {
         let (home, lease) = (evaluator.home.clone(), evaluator.lease.clone());
         let scripts = evaluator.scripts.clone();
         let mixed_scripts = evaluator.mixed_scripts.clone();
+        let waits = evaluator.waits.clone();
         let snapshot_refused = evaluator.snapshot_refused.clone();
         let old_values = evaluator.old_values.clone();
         let split_order = evaluator.split_order.clone();
@@ -219,6 +223,7 @@ impl Group {
             lease,
             scripts,
             mixed_scripts,
+            waits,
             snapshot_refused,
             old_values,
             scans,

@@ -167,3 +167,16 @@ pub const IS_FILLED: u16 = 168;
 pub const DETOUR: u16 = 169;
 /// Like [`EXEC`] for commands that write, but the replies may be provisional. Needs format level 6.
 pub const EXEC_PROVISIONALLY: u16 = 170;
+/// Read the events that a PD knows, or have it store some. Releases before 0.6.0 refuse it, like
+/// the next three. All have JSON payloads.
+#[doc(hidden)]
+pub const PD_EVENTS: u16 = 171;
+/// Ask a node for its hot keys and clients and its slow requests.
+#[doc(hidden)]
+pub const ACTIVITY: u16 = 172;
+/// Ask a leader what the requests of its group have waited for.
+#[doc(hidden)]
+pub const WAITS: u16 = 173;
+/// Ask a node or a PD for its settings and metrics.
+#[doc(hidden)]
+pub const PROCESS_REPORT: u16 = 174;

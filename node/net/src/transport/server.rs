@@ -179,7 +179,7 @@ async fn connection(shared: &Shared, tcp: TcpStream, from: SocketAddr) {
         }
     };
     let Established { stream, reader, peer, class } = established;
-    let conn = Arc::new(Conn::default());
+    let conn = Arc::new(Conn { from: Some(from), ..Conn::default() });
     let meter = Meter::new(class, "server");
     let (mut input, mut output) = tokio::io::split(stream);
     let ended = first_to_end([
@@ -231,6 +231,7 @@ async fn handshake(shared: &Shared, tcp: TcpStream) -> io::Result<Established> {
 /// A connection's outstanding responses.
 #[derive(Default)]
 struct Conn {
+    from: Option<SocketAddr>,
     state: Mutex<ConnState>,
     /// Wakes the writer.
     wake: Notify,
@@ -442,6 +443,15 @@ impl ReplyTo {
     pub fn local() -> (ReplyTo, oneshot::Receiver<Result<Bytes, RpcRefused>>) {
         let (sender, receiver) = oneshot::channel();
         (ReplyTo { to: Some(To::Local(sender)) }, receiver)
+    }
+
+    /// The address that the request came from; empty if it came from this process.
+    #[doc(hidden)]
+    pub fn address(&self) -> String {
+        match &self.to {
+            Some(To::Peer { conn, .. }) => conn.from.map(|it| it.to_string()).unwrap_or_default(),
+            _ => String::new(),
+        }
     }
 
     /// Sends the response. Does nothing if the peer is gone.

@@ -249,6 +249,18 @@ impl LogStore {
         self.shared.syncs.load(Ordering::Relaxed)
     }
 
+    /// The recent syncs that were slow.
+    #[doc(hidden)]
+    pub fn slow_syncs(&self) -> &flotilla_base::waits::Waits {
+        &self.shared.waits
+    }
+
+    /// The microseconds of the slowest sync since the last call.
+    #[doc(hidden)]
+    pub fn take_slowest_sync(&self) -> u64 {
+        self.shared.slowest_sync_us.swap(0, Ordering::Relaxed)
+    }
+
     /// Bytes of recent entries in memory.
     pub fn tail_bytes(&self) -> usize {
         self.shared.tail_bytes.load(Ordering::Relaxed)

@@ -16,6 +16,8 @@ use super::record::{Record, Stored, StoredIndex};
 use super::{Flushed, LogConfig};
 use bytes::Bytes;
 use flotilla_base::threads::{TaskCpu, set_nice};
+use flotilla_base::waits::Waits;
+use flotilla_topology::api::Cause;
 use flotilla_topology::ids::{GroupId, LogId};
 use parking_lot::{Condvar, Mutex};
 use raft_engine::{Command, LogBatch};
@@ -90,6 +92,10 @@ pub(super) struct Shared {
     pub(super) tail_bytes: AtomicUsize,
     /// Syncs so far.
     pub(super) syncs: AtomicU64,
+    /// See `LogStore::slow_syncs`.
+    pub(super) waits: Waits,
+    /// See `LogStore::take_slowest_sync`.
+    pub(super) slowest_sync_us: AtomicU64,
     /// See `LogStore::set_kept`.
     pub(super) kept_bytes: AtomicU64,
     /// See `LogStore::take_in_the_way`.
@@ -130,6 +136,8 @@ impl Shared {
             disk_scarce: AtomicBool::new(false),
             tail_bytes: AtomicUsize::new(0),
             syncs: AtomicU64::new(0),
+            waits: Waits::default(),
+            slowest_sync_us: AtomicU64::new(0),
             kept_bytes: AtomicU64::new(0),
             pinning_groups: Mutex::default(),
             callbacks: Mutex::default(),
@@ -303,10 +311,13 @@ fn write(
     // batch can then be torn, so a broken batch before a valid one is known to be damage.
     let bytes = engine.write(batch, true);
     let bytes = bytes.map_err(|error| format!("writing the log failed: {error}"))?;
+    let took = start.elapsed();
+    shared.waits.record(Cause::LogSync, start, start + took);
+    shared.slowest_sync_us.fetch_max(took.as_micros() as u64, Ordering::Relaxed);
     if must_sync {
         shared.syncs.fetch_add(1, Ordering::Relaxed);
         metrics::counter!("flotilla_log_syncs_total").increment(1);
-        metrics::histogram!("flotilla_log_sync_seconds").record(start.elapsed().as_secs_f64());
+        metrics::histogram!("flotilla_log_sync_seconds").record(took.as_secs_f64());
         metrics::histogram!("flotilla_log_batch_entries").record(entries as f64);
     }
     metrics::counter!("flotilla_log_bytes_total").increment(bytes as u64);
