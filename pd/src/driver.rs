@@ -8,6 +8,7 @@
 //!   `PdResponse::NotLeader`.
 
 mod crises;
+mod event_log;
 mod failover;
 mod gauges;
 mod queues;
@@ -15,20 +16,21 @@ mod safe_time;
 mod sizes;
 
 use crate::state::definitions::DefinitionsRecord;
-use crate::state::durable::Change;
-use crate::state::durable::LoadError;
+use crate::state::durable::{Change, LoadError, TRANSACTION_MAX};
 use crate::state::{Answer, Assigned, Input, Settings, State};
 use crate::store::{Reign, Store, StoreError};
 use bytes::Bytes;
+use event_log::EventLog;
 use flotilla_failover::clock::Listened;
 use flotilla_failover::messages::{Reply, Request};
 use flotilla_failover::status::FailoverStatus;
-use flotilla_topology::api::{ClusterMap, PdRequest, PdResponse, Response, UserTable};
+use flotilla_topology::api::{ClusterMap, Event, PdRequest, PdResponse, Response, UserTable};
+use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::policy::FormatLevel;
 use gauges::Gauges;
 use queues::{Queues, Senders};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, oneshot, watch};
@@ -51,6 +53,9 @@ const STATUS_PACES: u32 = 4;
 /// How often a PD with automatic homes tests its store. It answers no other voter while the write
 /// hangs, so the status shows a bad disk before a takeover needs it.
 const STORE_TEST: Duration = Duration::from_secs(5);
+
+/// New events that wait for the history's next sample: more than the store keeps.
+const NEW_EVENTS_MAX: usize = 4_096;
 
 /// Why PD cannot go on.
 #[derive(Debug, thiserror::Error)]
@@ -103,7 +108,10 @@ pub fn encode(answer: &impl serde::Serialize) -> Bytes {
 
 /// An answer, with the state after its input.
 type Answered = (Answer, Arc<State>);
-type Asked = (Input, oneshot::Sender<Answered>);
+/// An input, where its answer goes, and the events that are stored with its changes.
+type Asked = (Input, oneshot::Sender<Answered>, Vec<Event>);
+/// The stored events that the history may lack.
+pub type NewEvents = Arc<parking_lot::Mutex<VecDeque<Event>>>;
 
 /// A status, when it was begun, and the revision of its state.
 type BuiltStatus = (Instant, u64, Response);
@@ -117,6 +125,7 @@ pub struct DriverHandle {
     store: Arc<dyn Store>,
     /// What this cluster's voter tells the others; empty while this PD does not lead.
     pub outbox: watch::Receiver<failover::Outbox>,
+    pub new_events: NewEvents,
 }
 
 impl DriverHandle {
@@ -152,17 +161,28 @@ impl DriverHandle {
     /// Submits an input, and returns its answer. `None` if its queue is full. In a large cluster, a
     /// status may lack the last seconds of heartbeats.
     pub async fn call(&self, input: Input) -> Option<Response> {
-        self.respond(input, STATUS_PACES).await
+        self.respond(input, None, STATUS_PACES).await
     }
 
-    /// As [`DriverHandle::call`], but a status has every heartbeat.
-    pub async fn call_for_operator(&self, input: Input) -> Option<Response> {
-        self.respond(input, 0).await
+    /// As [`DriverHandle::call`], but a status has every heartbeat. `event` is stored with the
+    /// result.
+    pub async fn call_for_operator(&self, input: Input, event: Option<Event>) -> Option<Response> {
+        self.respond(input, event, 0).await
     }
 
-    async fn respond(&self, input: Input, status_paces: u32) -> Option<Response> {
+    /// Stores events. False if this PD does not lead or is overloaded.
+    pub async fn record(&self, events: Vec<Event>) -> bool {
+        self.submit(Input::Tick, events).await.flatten().is_some()
+    }
+
+    async fn respond(
+        &self,
+        input: Input,
+        event: Option<Event>,
+        status_paces: u32,
+    ) -> Option<Response> {
         let asked = Instant::now();
-        match self.submit(input).await? {
+        match self.submit(input, Vec::from_iter(event)).await? {
             Some((Answer::Response(response), _)) => Some(*response),
             Some((Answer::Status, state)) => {
                 let (mut built, revision) = (self.status.lock().await, state.revision());
@@ -183,7 +203,18 @@ impl DriverHandle {
 
     /// Asks this cluster's voter on behalf of the cluster `from`. `None` when too many wait.
     pub async fn ask_voter(&self, from: ClusterId, request: Request) -> Option<Reply> {
-        Some(match self.submit(Input::Failover { from, request }).await?.map(|it| it.0) {
+        self.ask_voter_with(from, request, None).await
+    }
+
+    /// The same, and `event` is stored with the result.
+    pub async fn ask_voter_with(
+        &self,
+        from: ClusterId,
+        request: Request,
+        event: Option<Event>,
+    ) -> Option<Reply> {
+        let answer = self.submit(Input::Failover { from, request }, Vec::from_iter(event));
+        Some(match answer.await?.map(|it| it.0) {
             Some(Answer::Vote(reply)) => reply,
             Some(Answer::Response(response)) => match response.answer {
                 PdResponse::Refused { reason } => Reply::Refused(reason),
@@ -202,12 +233,12 @@ impl DriverHandle {
     }
 
     /// The answer is missing if this PD does not lead.
-    async fn submit(&self, input: Input) -> Option<Option<Answered>> {
+    async fn submit(&self, input: Input, events: Vec<Event>) -> Option<Option<Answered>> {
         if self.view.borrow().is_none() {
             return Some(None);
         }
         let (reply, answer) = oneshot::channel();
-        self.requests.send((input, reply))?;
+        self.requests.send((input, reply, events))?;
         Some(answer.await.ok())
     }
 }
@@ -221,6 +252,7 @@ pub struct Driver {
     listened: Listened,
     gauges: Gauges,
     failover: failover::Publisher,
+    new_events: NewEvents,
     stop: CancellationToken,
 }
 
@@ -240,6 +272,7 @@ impl Driver {
             view: watched,
             store: Arc::clone(&store),
             outbox,
+            new_events: NewEvents::default(),
         };
         let listened = Listened::new(Instant::now());
         let driver = Driver {
@@ -250,6 +283,7 @@ impl Driver {
             listened,
             gauges: Gauges::default(),
             failover,
+            new_events: handle.new_events.clone(),
             stop,
         };
         (driver, handle)
@@ -305,6 +339,8 @@ impl Driver {
             cluster = %state.map().cluster, epoch = %state.map().epoch,
             "now leader: {} nodes, {} groups", state.map().nodes.len(), state.map().groups.len()
         );
+        let mut event_log = EventLog::load(&records);
+        *self.new_events.lock() = event_log.events().cloned().collect();
         self.publish(&state);
         let mut tick = tokio::time::interval(TICK);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -330,7 +366,8 @@ impl Driver {
                 () = reign.ended.cancelled() => return Err(StoreError::Deposed.into()),
                 asked = self.requests.next(&mut tick, &state) => asked,
             };
-            let (mut inputs, replies): (Vec<_>, Vec<_>) = asked.into_iter().unzip();
+            let (mut inputs, replies, events): (Vec<_>, Vec<_>, Vec<_>) =
+                asked.into_iter().collect();
             // After a pause, a successor may have voted already.
             if matches!(inputs[..], [Input::Failover { .. }]) && reign.may_have_expired() {
                 continue;
@@ -338,7 +375,7 @@ impl Driver {
                 inputs.push(Input::Tick);
             }
             Arc::make_mut(&mut state).set_wall_ms(flotilla_base::clock::wall_ms());
-            let step = state.steps(self.now_ms(), inputs);
+            let mut step = state.steps(self.now_ms(), inputs);
             if let (None, Some(reason)) = (state.behind(), step.state.behind()) {
                 tracing::error!("{reason}");
             }
@@ -346,7 +383,15 @@ impl Driver {
                 tracing::info!("raising the format level to {}", step.state.map().level);
             }
             let changed = !step.changes.is_empty();
-            if changed {
+            let events = events.into_iter().zip(&step.answers).flat_map(|(events, answer)| {
+                events.into_iter().filter_map(|event| event_log::with_result(event, answer))
+            });
+            let events = Vec::from_iter(events.filter(|event| event_log.add(event)));
+            if step.state.map().level.has(Feature::StoredEvents) && step.state.behind().is_none() {
+                let room = TRANSACTION_MAX.saturating_sub(step.changes.len());
+                step.changes.extend(event_log.take_changes(room));
+            }
+            if !step.changes.is_empty() {
                 let began = Instant::now();
                 self.store.commit(reign, step.changes).await?;
                 metrics::histogram!("flotilla_pd_commit_seconds")
@@ -355,6 +400,7 @@ impl Driver {
                 log_splits(state.map(), step.state.map());
                 failover::log_takeovers(&state, &step.state);
             }
+            self.announce(events);
             state = Arc::new(step.state);
             self.publish(&state);
             self.failover.publish(&state, changed);
@@ -366,6 +412,21 @@ impl Driver {
                 // A step does a bounded part of what is due; the rest follows at once.
                 tick.reset_immediately();
             }
+        }
+    }
+
+    /// Logs stored events, and passes them to the history.
+    fn announce(&self, events: Vec<Event>) {
+        let mut new_events = self.new_events.lock();
+        for event in events {
+            // A node has logged the calls that it has served.
+            if event.caller.as_ref().is_none_or(|caller| caller.node.is_empty()) {
+                flotilla_base::events::log(&event);
+            }
+            if new_events.len() >= NEW_EVENTS_MAX {
+                new_events.pop_front();
+            }
+            new_events.push_back(event);
         }
     }
 

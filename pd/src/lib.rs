@@ -12,6 +12,8 @@ mod heartbeat;
 
 mod server;
 
+mod audit;
+
 mod voting;
 
 pub mod standby;

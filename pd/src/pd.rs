@@ -16,6 +16,7 @@ use crate::time_series::Recorder;
 use crate::web::{Web, guard};
 use flotilla_base::config::ConfigError;
 use flotilla_net::http::{Http, install_metrics, ready_route};
+use flotilla_net::subjects::{self, Subjects};
 use flotilla_net::tls::{Tls, TlsError};
 use flotilla_net::transport::Server;
 use flotilla_topology::api::ClusterMap;
@@ -155,6 +156,12 @@ impl Pd {
         let directory = state_settings.voters.directory.clone();
         let (owner, driver) = Driver::new(state_settings, store, stop.clone());
         crate::voting::start_gossip(&directory, &driver, &tls, &stop);
+        let leading = driver.clone();
+        let subjects = subjects::follow(move || Subjects {
+            map: leading.view().map(|view| view.map.clone()),
+            ..Subjects::default()
+        });
+        tokio::spawn(stop.clone().run_until_cancelled_owned(subjects));
         let recorder = Recorder::start(config, driver.clone(), &tls, &stop)?;
         let standby = Standby::new(driver.clone(), &tls, config.dir.clone(), config.other_pds()?);
         let returns = ReturnService::new(driver.clone(), tls.clone());

@@ -5,6 +5,7 @@
 //! operator's CLI for the whole cluster. Watches (long polls) are served here from the published
 //! view, so they put no load on the driver.
 
+use crate::audit::Sender;
 use crate::definitions::Definitions;
 use crate::driver::{DriverHandle, encode};
 use crate::standby::service::ReturnService;
@@ -12,9 +13,13 @@ use crate::state::{Input, NewCopyInput, State, Urgency};
 use crate::time_series::Recorder;
 use crate::voting;
 use bytes::Bytes;
+use flotilla_base::threads::may_block;
 use flotilla_net::transport::{ReplyTo, RpcRefused, Service, kinds};
-use flotilla_topology::api::{Call, PdCall, PdRequest, PdResponse, ScheduleRequest};
+use flotilla_topology::api::{
+    Call, Event, EventKind, EventsRequest, PdCall, PdRequest, PdResponse, ScheduleRequest,
+};
 use flotilla_topology::ids::{ClusterId, Epoch, Identity, Role};
+use serde::de::DeserializeOwned;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -46,6 +51,13 @@ const NO_HISTORY: u16 = RpcRefused::FIRST_FREE + 2;
 
 /// A request about definitions that cannot be served; the message says why.
 const NO_DEFINITIONS: u16 = RpcRefused::FIRST_FREE + 5;
+
+/// A request about events that cannot be served; the message says why.
+const NO_EVENTS: u16 = RpcRefused::FIRST_FREE + 9;
+
+fn sender(peer: &Identity, reply: &ReplyTo) -> Sender {
+    Sender { identity: peer.clone(), address: reply.address() }
+}
 
 /// Authorizes RPC requests, serves watches, and passes everything else to the driver.
 pub(crate) struct PdService {
@@ -103,13 +115,41 @@ impl PdService {
         });
     }
 
-    fn serve_definitions(&self, peer: Identity, payload: Bytes, reply: ReplyTo) {
+    fn serve_definitions(&self, peer: Sender, payload: Bytes, reply: ReplyTo) {
         let (definitions, stop) = (self.definitions.clone(), self.stop.clone());
         self.spawn(Urgency::Normal, reply, async move {
             let answer = stop.run_until_cancelled(definitions.serve(&peer, &payload)).await;
             let stopping = || RpcRefused::new(RpcRefused::DROPPED, "PD is stopping");
             answer.ok_or_else(stopping)?.map_err(|reason| RpcRefused::new(NO_DEFINITIONS, reason))
         });
+    }
+
+    fn serve_events(&self, peer: &Identity, payload: &[u8], reply: ReplyTo) {
+        let refused = |reason: &str| RpcRefused::new(NO_EVENTS, reason);
+        match (peer.role, decode(payload)) {
+            (_, Err(message)) => reply.send(Err(RpcRefused::new(MALFORMED, message))),
+            (Role::Client, Ok(EventsRequest::Read { since })) => {
+                let recorder = self.recorder.clone();
+                let events = async move { Ok(may_block(|| encode(&recorder.events_since(since)))) };
+                self.spawn(Urgency::Normal, reply, events);
+            }
+            (Role::Node, Ok(EventsRequest::Record(mut events)))
+                if events.len() <= EventsRequest::RECORDED_MAX =>
+            {
+                events.retain(|it| matches!(it.kind, EventKind::Operator | EventKind::Client));
+                for event in &mut events {
+                    event.caller.get_or_insert_default().node.clone_from(&peer.name);
+                }
+                let driver = self.driver.clone();
+                self.spawn(Urgency::Normal, reply, async move {
+                    let is_stored = driver.record(events).await;
+                    is_stored.then(Bytes::new).ok_or_else(|| refused("this PD does not lead"))
+                });
+            }
+            _ => {
+                reply.send(Err(refused(&format!("{peer} may not send this request about events"))))
+            }
+        }
     }
 
     fn serve_call(&self, peer: &Identity, call: Call, reply: ReplyTo) {
@@ -134,10 +174,11 @@ impl PdService {
                 async move { driver.call(ahead).await.as_ref().map(encode).ok_or_else(busy) };
             return self.spawn(Urgency::Normal, reply, answer);
         }
+        let event = driver.view().and_then(|view| sender(peer, &reply).event_of(&call, &view.map));
         self.spawn(
             Urgency::of(request),
             reply,
-            answer(driver, self.recorder.clone(), peer.role, call, self.stop.clone()),
+            answer(driver, self.recorder.clone(), (peer.role, event), call, self.stop.clone()),
         );
     }
 }
@@ -148,7 +189,7 @@ impl Service for PdService {
     fn call(&self, peer: &Identity, kind: u16, payload: Bytes, reply: ReplyTo) {
         match kind {
             kinds::FAILOVER => {
-                let (own, peer, driver) = (self.cluster, peer.clone(), self.driver.clone());
+                let (own, peer, driver) = (self.cluster, sender(peer, &reply), self.driver.clone());
                 self.spawn(Urgency::Urgent, reply, async move {
                     voting::serve(own, &peer, &payload, &driver).await?.ok_or_else(busy)
                 });
@@ -159,11 +200,18 @@ impl Service for PdService {
                 reply.send(Err(RpcRefused::new(RpcRefused::UNKNOWN_KIND, message)));
             }
             _ if ReturnService::serves(kind) => self.returns.call(peer, kind, payload, reply),
-            kinds::PD_HISTORY => {
+            // The history names callers.
+            kinds::PD_HISTORY if matches!(peer.role, Role::Pd | Role::Client) => {
                 let answer = self.recorder.serve(&payload);
                 reply.send(answer.map_err(|reason| RpcRefused::new(NO_HISTORY, reason)));
             }
-            kinds::PD_DEFINITIONS => self.serve_definitions(peer.clone(), payload, reply),
+            kinds::PD_DEFINITIONS => self.serve_definitions(sender(peer, &reply), payload, reply),
+            kinds::PD_EVENTS => self.serve_events(peer, &payload, reply),
+            kinds::PROCESS_REPORT if peer.role == Role::Client => {
+                self.spawn(Urgency::Normal, reply, async {
+                    Ok(encode(&flotilla_net::http::process_report().await))
+                })
+            }
             kinds::PD_CALL => match decode(&payload) {
                 Ok(call) => self.serve_call(peer, call, reply),
                 Err(message) => reply.send(Err(RpcRefused::new(MALFORMED, message))),
@@ -176,7 +224,7 @@ impl Service for PdService {
     }
 }
 
-fn decode(payload: &[u8]) -> Result<Call, String> {
+fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     let bytes = payload.len();
     if bytes > REQUEST_BYTES_MAX {
         return Err(format!("request of {bytes} bytes exceeds PD's limit of {REQUEST_BYTES_MAX}"));
@@ -188,7 +236,7 @@ fn decode(payload: &[u8]) -> Result<Call, String> {
 async fn answer(
     driver: DriverHandle,
     recorder: Arc<Recorder>,
-    caller: Role,
+    (caller, event): (Role, Option<Event>),
     call: Call,
     stop: CancellationToken,
 ) -> Answer {
@@ -222,7 +270,7 @@ async fn answer(
         }
     };
     let response = match caller {
-        Role::Client => driver.call_for_operator(input).await,
+        Role::Client => driver.call_for_operator(input, event).await,
         _ => driver.call(input).await,
     };
     let mut response = response.ok_or_else(busy)?;
@@ -243,7 +291,7 @@ async fn answer(
         _ => {}
     }
     match response.answer {
-        PdResponse::Status { .. } => Ok(flotilla_base::threads::may_block(|| encode(&response))),
+        PdResponse::Status { .. } => Ok(may_block(|| encode(&response))),
         _ => Ok(encode(&response)),
     }
 }

@@ -1,6 +1,7 @@
 //! Connects this cluster's voter to the network: serves RPC kind 141, and exchanges gossip with the
 //! other voters.
 
+use crate::audit::{Sender, policy_action};
 use crate::driver::DriverHandle;
 use crate::state::Input;
 use bytes::Bytes;
@@ -16,13 +17,15 @@ use tokio_util::sync::CancellationToken;
 /// Answers a request to the voter of the cluster `own`. `None` if PD is overloaded.
 pub(crate) async fn serve(
     own: ClusterId,
-    peer: &Identity,
+    sender: &Sender,
     payload: &[u8],
     driver: &DriverHandle,
 ) -> Result<Option<Bytes>, RpcRefused> {
-    let request = decode_request(payload)?;
+    let (request, peer) = (decode_request(payload)?, &sender.identity);
+    let action = if let Request::Change(change) = &request { policy_action(change) } else { None };
+    let event = action.map(|action| sender.event(action, String::new()));
     let reply = match is_allowed(own, peer, &request) {
-        true => driver.ask_voter(peer.cluster, request).await,
+        true => driver.ask_voter_with(peer.cluster, request, event).await,
         false => Some(Reply::Refused(format!("{peer} may not send this request to a voter"))),
     };
     Ok(reply.as_ref().map(encode))

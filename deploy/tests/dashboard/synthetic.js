@@ -155,7 +155,8 @@ async function serve(page, state) {
   await page.route("**/api/v1/overview", (route) => route.fulfill({ json: state.overview }));
   await page.route("**/api/v1/events*", (route) => {
     const query = new URL(route.request().url()).searchParams;
-    const all = state.events.filter(({ kind }) => !query.has("kind") || kind === query.get("kind"));
+    const isWanted = ({ kind = "state" }) => !query.has("kind") || kind === query.get("kind");
+    const all = state.events.filter(isWanted);
     return route.fulfill({ json: all.slice(0, Number(query.get("limit"))) });
   });
 }

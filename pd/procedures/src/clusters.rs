@@ -103,6 +103,18 @@ impl Pds {
         plan_in(self.request(request).await?)
     }
 
+    /// The cluster's map, which costs PD less than its status.
+    #[doc(hidden)]
+    pub async fn map(&self) -> anyhow::Result<ClusterMap> {
+        let asked = self.call(PdRequest::WatchMap { revision: 0 });
+        match tokio::time::timeout(ANSWER_MAX, asked).await {
+            Ok(Ok(PdResponse::Map { map })) => Ok(*map),
+            Ok(Ok(_)) => bail!(UNEXPECTED),
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(Exit::error(exit::CANNOT_CONNECT, "no PD has answered in time")),
+        }
+    }
+
     /// The cluster's status.
     pub async fn status(&self) -> anyhow::Result<Status> {
         status_in(self.request(PdRequest::Status).await?)

@@ -36,6 +36,7 @@ mod peer_copies;
 mod peer_databases;
 mod round;
 
+use crate::audit::Sender;
 use crate::driver::{DriverHandle, View};
 use crate::state::Input;
 use crate::state::definitions::{DefinitionsInput, Findings};
@@ -47,7 +48,7 @@ use flotilla_definitions::receipt::Receipt;
 use flotilla_definitions::report::{Cause, Comparison, merged_users_line};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::Client;
-use flotilla_topology::api::PeerCluster;
+use flotilla_topology::api::{CallResult, PeerCluster};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Identity, Role};
 use futures::future::join_all;
@@ -182,8 +183,8 @@ impl Definitions {
     }
 
     /// Answers a [`PdQuery`].
-    pub(crate) async fn serve(&self, caller: &Identity, payload: &[u8]) -> Result<Bytes, String> {
-        let view = self.view()?;
+    pub(crate) async fn serve(&self, sender: &Sender, payload: &[u8]) -> Result<Bytes, String> {
+        let (view, caller) = (self.view()?, &sender.identity);
         let counting = || view.map.peers.iter().filter(|peer| peer.counts());
         let find = |id: ClusterId| {
             let found = counting().find(|peer| peer.id == id);
@@ -238,7 +239,17 @@ impl Definitions {
             PdQuery::Copy { from, names, dry_run } => {
                 let (cluster, peer) = (find(from)?, self.peer(from));
                 let mut exchange = peer.exchange.lock().await;
-                let copied = self.copy(cluster, &mut exchange, &names, dry_run).await?;
+                let action = format!("Copy definitions from `{}`", cluster.name);
+                let event = sender.event(action, names.join(" "));
+                let copied = self.copy(cluster, &mut exchange, &names, dry_run).await;
+                if !dry_run {
+                    let event = match &copied {
+                        Ok(_) => event.ended(CallResult::Done, ""),
+                        Err(why) => event.ended(CallResult::Unknown, why),
+                    };
+                    self.driver.record(vec![event]).await;
+                }
+                let copied = copied?;
                 self.compare(cluster, &mut exchange).await;
                 Ok(encode(&copied))
             }

@@ -163,8 +163,8 @@ export const VIEWS = new Map(Object.entries({
   namespaces: { title: "Namespaces", render: namespacesView },
   events: {
     title: "Events", render: eventsView,
-    eventQueries: (/** @type {Query} */ { kind = "state" }) => {
-      const isKnown = kind !== "state" && Object.hasOwn(KINDS, kind);
+    eventQueries: (/** @type {Query} */ { kind = "" }) => {
+      const isKnown = Object.hasOwn(KINDS, kind);
       return [`limit=${EVENTS_KEPT}${isKnown ? `&kind=${kind}` : ""}`];
     },
   },

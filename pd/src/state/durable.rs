@@ -31,6 +31,12 @@ pub const GROUPS_PER_CHUNK: u32 = 32;
 /// transaction, including the leader guard.
 pub const CHANGES_MAX: usize = 120;
 
+/// The most records in one transaction: those of a step, and events.
+pub const TRANSACTION_MAX: usize = 127;
+
+/// The keys of events begin with this. They need format level 6.
+pub const EVENT_PREFIX: &str = "event/";
+
 /// One record to write or, without a value, to delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
@@ -328,6 +334,7 @@ impl Durable {
                 let chunk: Vec<GroupRecord> = decode(key, bytes)?;
                 self.groups.extend(chunk.into_iter().map(|group| (group.id, group)));
             }
+            _ if key.starts_with(EVENT_PREFIX) => {}
             _ => return Err(damaged(key, "unknown record key")),
         }
         Ok(())

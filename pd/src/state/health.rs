@@ -12,6 +12,7 @@ mod disks;
 mod forwarding;
 mod lag;
 mod large_groups;
+pub(super) mod latency;
 mod pds;
 mod replicas;
 mod safe_time;
@@ -133,6 +134,14 @@ impl State {
         self.live.loads.iter().filter(|(name, _)| self.report_of(name).is_some())
     }
 
+    /// The value of `Facts::empty_databases`.
+    pub(super) fn empty_databases(&self) -> Vec<String> {
+        let empty = BTreeSet::from_iter(self.live_loads().flat_map(|(_, load)| &load.empty));
+        let all = self.map.databases().map(|(_, info)| info);
+        let all = all.filter(|info| self.map.groups_of(info.id).all(|it| empty.contains(&it.id)));
+        all.map(|info| info.spec.name.clone()).collect()
+    }
+
     /// The value of `Facts::closed_gates`.
     pub(super) fn closed_gates(&self) -> BTreeMap<String, BTreeMap<String, Vec<String>>> {
         let mut closed = BTreeMap::<_, BTreeMap<_, Vec<_>>>::new();
@@ -217,6 +226,7 @@ impl State {
         }
         self.disk_notices(&mut notices);
         self.script_notices(&mut notices);
+        self.latency_notices(&mut notices);
         self.forwarding_notices(&mut notices);
         self.schedule_notices(&mut notices);
         self.archive_notices(&mut notices);

@@ -69,6 +69,7 @@ use live::Live;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub(crate) use health::latency::latency_line;
 pub use namespaces::GROUPS_MAX;
 pub(crate) use namespaces::PARTITIONS_MAX;
 pub use new_copies::{NewCopyInput, PeerDatabases};
@@ -419,6 +420,8 @@ impl State {
         }
         facts.closed_gates = self.closed_gates();
         facts.forwarding = self.forwarding_reports();
+        facts.vitals = self.vitals();
+        facts.empty_databases = self.empty_databases();
         let mut health = self.health();
         if problems.is_empty() {
             self.omit_rejoin_progress(&mut health);

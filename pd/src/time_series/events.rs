@@ -3,41 +3,19 @@
 //! Each status is reduced to a [`Fact`] per subject, such as a member or a link. A change becomes
 //! an event once it has held for two samples, so a blip between two heartbeats is not listed.
 
-use crate::state::summary;
+mod homes;
+
+use crate::state::{latency_line, summary};
 use flotilla_topology::api::{
-    ClusterHealth, ClusterStatus, LinkState, OperationState, PeerLink, Standing,
+    ClusterHealth, ClusterStatus, Event, EventKind, EventLevel as Severity, LinkState,
+    OperationState, PeerLink, Standing, Status,
 };
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::{ClusterId, Role};
-use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A new leader has heard from every live member after this many samples.
 const WARM_UP_SAMPLES: u32 = 4;
-
-/// Something that happened in a cluster. It names no keys or values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Event {
-    /// When it was first seen, in seconds since 1970.
-    pub at: u64,
-    /// The time of the sample that it was recorded with.
-    pub recorded: u64,
-    pub level: Severity,
-    /// One sentence. Names are between backquotes.
-    pub text: String,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum Severity {
-    /// A recovery.
-    Ok,
-    Warn,
-    Bad,
-    /// A change that is neither good nor bad.
-    #[serde(other)]
-    Info,
-}
 
 /// The condition of one subject.
 #[derive(Debug, Clone)]
@@ -52,11 +30,16 @@ pub(super) struct Fact {
     removed: Option<String>,
     /// The part of it that PD has stored, and therefore knows at its first sample.
     stored: Option<String>,
+    kind: EventKind,
+    /// When it got into this state, in milliseconds since 1970, if the status says so.
+    since_ms: Option<u64>,
 }
 
 impl Fact {
     fn new(level: Severity, text: String) -> Fact {
-        Fact { state: text.clone(), level, text, added: None, removed: None, stored: None }
+        let (added, removed, stored, since_ms) = (None, None, None, None);
+        let (state, kind) = (text.clone(), EventKind::State);
+        Fact { state, level, text, added, removed, stored, kind, since_ms }
     }
 
     /// For a text with details that may change while the state does not.
@@ -80,12 +63,18 @@ pub(super) struct Watcher {
     stored: BTreeSet<String>,
     /// Subjects that differed at the last sample: their state then, and its time.
     pending: BTreeMap<String, (Option<String>, u64)>,
+    /// The last level of each takeover, by its id.
+    takeovers: BTreeMap<u64, Severity>,
 }
 
 impl Watcher {
     /// The events of the sample at time `now`. `pd` is the name of this PD.
     pub fn observe(&mut self, pd: &str, mut facts: Facts, now: u64) -> Vec<Event> {
-        let event = |at, (level, text)| Event { at, recorded: now, level, text };
+        let event = |at, (level, text)| {
+            let mut event = Event::new(at, level, text);
+            event.recorded = now;
+            event
+        };
         self.samples = self.samples.saturating_add(1);
         if self.samples == 1 {
             self.stored = facts.into_values().filter_map(|fact| fact.stored).collect();
@@ -112,10 +101,30 @@ impl Watcher {
                 continue;
             };
             let before = self.settled.remove(&subject);
-            events.extend(change(before, fact.clone()).map(|change| event(since, change)));
+            if let Some(mut event) = change(before, fact.clone()).map(|it| event(since, it)) {
+                if let Some(fact) = fact.as_ref().filter(|fact| !fact.kind.is_state()) {
+                    (event.kind, event.id) = (fact.kind, fact.since_ms.unwrap_or(since * 1000));
+                    self.revise_takeover(&mut event, since);
+                    event.at = event.id / 1000;
+                }
+                events.push(event);
+            }
             self.settled.extend(fact.map(|fact| (subject, fact)));
         }
         events
+    }
+
+    /// A takeover is listed once, unless its loss is judged differently from second `since` on.
+    fn revise_takeover(&mut self, event: &mut Event, since: u64) {
+        if event.kind != EventKind::Takeover {
+            return;
+        }
+        if self.takeovers.insert(event.id, event.level).is_some_and(|was| was != event.level) {
+            (event.id, event.text) = (since * 1000, format!("Revised: {}", event.text));
+        }
+        if self.takeovers.len() > EventKind::Takeover.kept() {
+            self.takeovers.pop_first();
+        }
     }
 }
 
@@ -129,7 +138,7 @@ fn change(before: Option<Fact>, after: Option<Fact>) -> Option<(Severity, String
 
 /// The facts of a status. `unreachable` are the clusters whose PDs do not answer this one.
 pub(super) fn facts(
-    status: &ClusterStatus,
+    status: &Status,
     unreachable: &BTreeSet<ClusterId>,
     rpo_seconds: Option<f64>,
 ) -> Facts {
@@ -145,6 +154,15 @@ pub(super) fn facts(
         peer_facts(&mut facts, &link, unreachable.contains(&peer.id));
         link_facts(&mut facts, &link, rpo_seconds);
     }
+    homes::takeover_facts(&mut facts, status);
+    homes::lease_facts(&mut facts, status);
+    let latency = match latency_line(&status.facts.vitals) {
+        Some(line) => {
+            Fact::new(Severity::Warn, format!("Latency is high: {line}.")).in_state("high")
+        }
+        None => Fact::new(Severity::Ok, "Latency is no longer high.".to_owned()),
+    };
+    facts.insert("latency".to_owned(), latency);
     let problems = match status.problems.first() {
         Some(first) => Fact::new(Severity::Warn, format!("First problem: {}.", summary(first))),
         None => Fact::new(Severity::Ok, "No problems are left.".to_owned()),
@@ -284,4 +302,26 @@ fn link_facts(facts: &mut Facts, link: &PeerLink<'_>, rpo_seconds: Option<f64>) 
         false => Fact::new(Severity::Ok, format!("No difference from `{name}` is reported now.")),
     };
     facts.insert(format!("data {name}"), data);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_takeover_keeps_its_id_until_its_loss_is_judged_differently() {
+        let (kept, lost) = (Some(Severity::Warn), Some(Severity::Bad));
+        let story = [[None; 6], [kept; 6], [None; 6], [kept; 6], [lost; 6]].concat();
+        let mut watcher = Watcher::default();
+        let events = (100..).zip(story).flat_map(|(now, level)| {
+            let fact = level.map(|level| {
+                let (kind, since_ms) = (EventKind::Takeover, Some(104_500));
+                let fact = Fact { kind, since_ms, ..Fact::new(level, "Taken.".into()) };
+                (format!("{level:?}"), fact)
+            });
+            watcher.observe("pd", Facts::from_iter(fact), now)
+        });
+        let found = Vec::from_iter(events.skip(1).map(|it| format!("{} {}", it.id, it.text)));
+        assert_eq!(found, ["104500 Taken.", "104500 Taken.", "124000 Revised: Taken."]);
+    }
 }

@@ -3,7 +3,8 @@
 //! The leading PD samples its cluster's status once a second (`sample`, `events`) into a `track`.
 //! Every other PD, of this cluster or another, copies that track (`exchange`). So each PD has the
 //! whole history, and keeps it when the leader changes or a region is lost. Each also saves it in
-//! its directory (`journal`). None of this goes through PD's store, and no decision depends on it.
+//! its directory (`journal`). No decision depends on it. Only the events that are no
+//! changes of state also go through PD's store.
 
 mod events;
 mod exchange;
@@ -17,7 +18,6 @@ mod track;
 
 pub(crate) use store::{Tracks, Window};
 pub(crate) use table::Row;
-pub(crate) use track::EVENTS_KEPT;
 
 use crate::config::Config;
 use crate::driver::DriverHandle;
@@ -30,7 +30,7 @@ use flotilla_base::config::ConfigError;
 use flotilla_base::threads::may_block;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::{Client, Expect};
-use flotilla_topology::api::{PdRequest, PdResponse};
+use flotilla_topology::api::{ClusterEvent, Event, PdRequest, PdResponse};
 use flotilla_topology::ids::{ClusterId, Role};
 use journal::Journal;
 use parking_lot::Mutex;
@@ -68,6 +68,7 @@ pub(crate) struct Recorder {
     /// The `rpo` of the topology file.
     pub rpo_seconds: Option<f64>,
     cluster: ClusterId,
+    name: String,
     driver: DriverHandle,
     journal: Mutex<Journal>,
     /// Clusters of which no PD has answered the last request.
@@ -90,6 +91,7 @@ impl Recorder {
             versions: Versions::default(),
             rpo_seconds: config.rpo_seconds()?,
             cluster: config.cluster,
+            name: config.settings()?.name,
             driver,
             unreachable: Mutex::default(),
         });
@@ -108,6 +110,16 @@ impl Recorder {
     pub fn serve(&self, request: &[u8]) -> Result<Bytes, String> {
         self.driver.view().ok_or("this PD is not the leader")?;
         exchange::respond(&self.tracks, self.cluster, request, now())
+    }
+
+    /// The events of all clusters from second `since` on, with their callers. Some may be twice.
+    pub fn events_since(&self, since: u64) -> Vec<ClusterEvent> {
+        let new_events = self.driver.new_events.lock();
+        let mut all = self.tracks.events(|event| event.at >= since);
+        let named =
+            |event: &Event| ClusterEvent { cluster: self.name.clone(), event: event.clone() };
+        all.extend(new_events.iter().filter(|event| event.at >= since).map(named));
+        all
     }
 
     /// Writes the history to PD's directory.
@@ -146,21 +158,28 @@ impl Recorder {
         loop {
             sleep_until_in_second(SAMPLE_AT_MS).await;
             let Some(response) = self.driver.ask(PdRequest::Status).await else { continue };
-            let mut status = match response.answer {
-                PdResponse::Status { status } => status,
-                PdResponse::NotLeader { .. } => return,
-                _ => continue,
-            };
+            if matches!(response.answer, PdResponse::NotLeader { .. }) {
+                return;
+            }
+            let Some(mut status) = response.into_status() else { continue };
             self.versions.add_to(&mut status);
             let now_ms = clock::wall_ms();
             let (at, mut row) = (now_ms / 1000, may_block(|| sampler.sample(&status, now_ms)));
-            if let Some(facts) = &response.facts {
-                sample::forwarding_values(&mut row, &facts.forwarding);
-            }
+            sample::forwarding_values(&mut row, &status.facts.forwarding);
             let facts =
                 may_block(|| events::facts(&status, &self.unreachable.lock(), self.rpo_seconds));
-            let chunk =
-                Chunk::of_sample(&status.map.name, at, &row, watcher.observe(pd, facts, at));
+            let (mut events, lasting): (Vec<_>, Vec<_>) =
+                watcher.observe(pd, facts, at).into_iter().partition(|it| it.kind.is_state());
+            if !lasting.is_empty() && !self.driver.record(lasting.clone()).await {
+                events.extend(lasting);
+            }
+            // A reader finds each event in the track or among the new ones.
+            let mut new_events = self.driver.new_events.lock();
+            if self.tracks.ends().get(&self.cluster).is_some_and(|end| *end < at) {
+                events.extend(new_events.drain(..));
+                events.iter_mut().for_each(|event| event.recorded = at);
+            }
+            let chunk = Chunk::of_sample(&status.map.name, at, &row, events);
             self.tracks.merge(self.cluster, chunk, at).expect("the own track takes own samples");
         }
     }

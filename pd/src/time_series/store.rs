@@ -1,8 +1,8 @@
 //! The tracks of all clusters, and the queries of the HTTP routes.
 
-use super::events::Severity;
 use super::table::{Row, split_key};
 use super::track::{Chunk, MINUTES_KEPT, SECONDS_KEPT, Track};
+use flotilla_topology::api::{CallResult, ClusterEvent, Event, EventKind, EventLevel};
 use flotilla_topology::ids::ClusterId;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -59,13 +59,17 @@ pub(crate) struct Series {
     pub values: Vec<Option<f32>>,
 }
 
-/// An element of `/api/v1/events`.
+/// An element of `/api/v1/events`, which anyone may read.
 #[derive(Debug, Serialize)]
-pub(crate) struct ClusterEvent {
+pub(crate) struct OpenEvent {
     pub at: u64,
     pub cluster: String,
-    pub level: Severity,
+    pub level: EventLevel,
     pub text: String,
+    #[serde(skip_serializing_if = "EventKind::is_state")]
+    pub kind: EventKind,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<CallResult>,
 }
 
 impl Tracks {
@@ -126,19 +130,24 @@ impl Tracks {
         points
     }
 
-    /// The latest events of all clusters, newest first.
-    pub fn events(&self, limit: usize) -> Vec<ClusterEvent> {
+    /// The wanted events of all clusters, each cluster's in the order of their arrival.
+    pub(super) fn events(&self, is_wanted: impl Fn(&Event) -> bool) -> Vec<ClusterEvent> {
         let mut all = Vec::new();
         for track in self.0.lock().values() {
-            all.extend(track.events.iter().rev().take(limit).map(|event| ClusterEvent {
-                at: event.at,
-                cluster: track.name.clone(),
-                level: event.level,
-                text: event.text.clone(),
-            }));
+            let wanted = track.events.iter().filter(|event| is_wanted(event)).cloned();
+            all.extend(wanted.map(|event| ClusterEvent { cluster: track.name.clone(), event }));
         }
-        all.sort_by_key(|event| std::cmp::Reverse(event.at));
-        all.truncate(limit);
         all
+    }
+
+    /// The latest events of all clusters, newest first, without their callers.
+    pub fn open_events(&self, kind: Option<EventKind>, limit: usize) -> Vec<OpenEvent> {
+        let mut all = self.events(|event| kind.is_none_or(|kind| event.kind == kind));
+        all.sort_by_key(|it| it.event.order());
+        let open = |ClusterEvent { cluster, event }| {
+            let Event { at, level, text, kind, result, .. } = event;
+            OpenEvent { at, cluster, level, text, kind, result }
+        };
+        all.into_iter().rev().take(limit).map(open).collect()
     }
 }

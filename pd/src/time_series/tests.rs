@@ -1,14 +1,15 @@
-use super::events::{Event, Severity, Watcher, facts};
+use super::events::{Watcher, facts};
 use super::exchange::{Follower, Pulled, respond};
 use super::journal::{FILE, Journal};
 use super::sample::{Sampler, forwarding_values};
 use super::table::SERIES_MAX;
-use super::track::{Chunk, EVENTS_KEPT, MINUTES_KEPT, SECONDS_KEPT, Track};
+use super::track::{Chunk, MINUTES_KEPT, SECONDS_KEPT, Track};
 use super::{Row, Tracks, Window};
 use flotilla_topology::api::{
     ClusterHealth, ClusterMap, ClusterStatus, GroupLag, LagStages, LinkState, LinkStatus,
     LinkTraffic, NodeAddresses, NodeInfo, NodeUsage, PeerCluster,
 };
+use flotilla_topology::api::{Event, EventCaller, EventKind, EventLevel};
 use flotilla_topology::ids::{ClusterId, GroupId};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ const START: u64 = 1_800_000_000;
 
 fn chunk(at: u64, values: &[(&str, f32)]) -> Chunk {
     let row: Row = values.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect();
-    let event = Event { at, recorded: at, level: Severity::Warn, text: "Down.".to_owned() };
+    let event = Event::new(at, EventLevel::Warn, "Down.".to_owned());
     Chunk::of_sample("east", at, &row, if at.is_multiple_of(50) { vec![event] } else { vec![] })
 }
 
@@ -65,7 +66,7 @@ fn a_track_is_bounded_and_recovers_from_a_wrong_clock() {
         track.merge(chunk(at, &[("lag_seconds@west", 1.0)]), at).unwrap();
     }
     let sizes = (track.seconds.times.len(), track.minutes.times.len(), track.events.len());
-    assert_eq!(sizes, (SECONDS_KEPT, MINUTES_KEPT, EVENTS_KEPT));
+    assert_eq!(sizes, (SECONDS_KEPT, MINUTES_KEPT, EventKind::State.kept()));
     let ahead = last + 1_000_000;
     track.merge(chunk(ahead, &[]), ahead).unwrap();
     let many: Row = (0..2 * SERIES_MAX).map(|n| (format!("conflicts@{n}"), 1.0)).collect();
@@ -98,7 +99,7 @@ fn a_copy_fills_its_gaps_once_and_follows_its_own_clock() {
         for (range, step) in [(3_600, 1), (86_400, 60)] {
             assert_eq!(values(&copy, range, step, now + skew), values(&source, range, step, now));
         }
-        assert_eq!(copy.events(EVENTS_KEPT).len(), 4_200 / 50);
+        assert_eq!(copy.events(|_| true).len(), 4_200 / 50);
     }
 }
 
@@ -128,7 +129,7 @@ fn the_journal_has_a_fixed_format_and_skips_what_it_cannot_read() {
         let loaded = Tracks::new([EAST]);
         Journal::open(dir.path(), &loaded, now).save(&loaded);
         assert_eq!(values(&loaded, 4, 1, now), values(&tracks, 4, 1, now));
-        assert_eq!(loaded.events(10).len(), 1);
+        assert_eq!(loaded.events(|_| true).len(), 1);
     }
     assert_eq!(std::fs::read_to_string(&path).unwrap().lines().count(), 1, "it was rewritten");
 }
@@ -233,7 +234,7 @@ fn a_change_is_an_event_once_it_has_held_and_is_dated_when_it_began() {
     let mut watcher = Watcher::default();
     let mut events = Vec::new();
     for (now, (state, lag)) in (0..).zip(story) {
-        let facts = facts(&status(state, Some(lag), 1), &BTreeSet::new(), Some(5.0));
+        let facts = facts(&status(state, Some(lag), 1).into(), &BTreeSet::new(), Some(5.0));
         events.extend(watcher.observe("pd-1", facts, now).into_iter().map(|it| (it.at, it.text)));
     }
     let wanted = [
@@ -244,4 +245,22 @@ fn a_change_is_an_event_once_it_has_held_and_is_dated_when_it_began() {
         (11, "The lag to `west` is back within the RPO of 5 s."),
     ];
     assert_eq!(events, wanted.map(|(at, text)| (at, text.to_owned())));
+}
+
+#[test]
+fn a_call_outlasts_a_flapping_link_is_listed_once_and_shows_its_caller_to_no_open_route() {
+    let (tracks, start) = (Tracks::new([ClusterId(1)]), 1_800_000_000);
+    let caller = EventCaller::new("ada", "host:1".to_owned());
+    let mut call = Event::of_call(EventKind::Operator, start * 1000, "Drop.".to_owned(), caller);
+    for at in start..start + 3_000 {
+        call.recorded = at;
+        let mut events = vec![Event::new(at, EventLevel::Warn, "Down.".to_owned())];
+        events.extend((at < start + 2).then(|| call.clone()));
+        tracks.merge(ClusterId(1), Chunk::of_sample("east", at, &Row::new(), events), at).unwrap();
+    }
+    assert_eq!(tracks.events(|event| event.caller.is_some()).len(), 1);
+    assert_eq!(
+        serde_json::to_string(&tracks.open_events(Some(EventKind::Operator), 9)).unwrap(),
+        r#"[{"at":1800000000,"cluster":"east","level":"info","text":"Drop.","kind":"operator"}]"#
+    );
 }

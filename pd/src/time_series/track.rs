@@ -1,7 +1,7 @@
 //! The history of one cluster: an hour of seconds, a day of minutes, and its latest events. No I/O.
 
-use super::events::Event;
 use super::table::{Row, Table};
+use flotilla_topology::api::Event;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -10,12 +10,8 @@ use std::ops::Range;
 pub(super) const SECONDS_KEPT: usize = 3_600;
 /// Rows at a resolution of one minute.
 pub(super) const MINUTES_KEPT: usize = 1_440;
-/// Events of one cluster.
-pub(crate) const EVENTS_KEPT: usize = 1_000;
 /// Rows that are further ahead of the clock were recorded while it was wrong.
 const AHEAD_SECONDS_MAX: u64 = 60;
-/// Longer texts of events are cut off.
-const EVENT_CHARS_MAX: usize = 300;
 
 /// The format of a [`Chunk`].
 const VERSION: u8 = 1;
@@ -118,14 +114,22 @@ impl Track {
             }
         }
         for event in chunk.events.into_iter().filter(|event| new.contains(&event.recorded)) {
-            if self.events.len() == EVENTS_KEPT {
-                self.events.pop_front();
-            }
-            let text = event.text.chars().take(EVENT_CHARS_MAX).collect();
-            self.events.push_back(Event { text, ..event });
+            self.push_event(event.cleaned());
         }
         (self.name, self.until) = (chunk.name, self.until.max(*new.end()));
         Ok(())
+    }
+
+    /// Each new leading PD adds the events of its store again.
+    fn push_event(&mut self, event: Event) {
+        if event.id > 0 && self.events.iter().any(|known| event.is_copy_of(known)) {
+            return;
+        }
+        let mut alike = self.events.iter().enumerate().filter(|(_, it)| it.kind == event.kind);
+        if let Some((oldest, _)) = alike.next().filter(|_| alike.count() + 1 >= event.kind.kept()) {
+            self.events.remove(oldest);
+        }
+        self.events.push_back(event);
     }
 
     /// The minute of the newest second, as far as it has been recorded.
@@ -153,7 +157,8 @@ impl Track {
     fn rewind(&mut self, now: u64) {
         self.seconds.truncate(now);
         self.minutes.truncate(minute_of(now));
-        self.events.retain(|event| event.recorded < now);
+        self.events.retain(|event| event.recorded < now || !event.kind.is_state());
         self.until = self.seconds.times.back().copied().unwrap_or(0);
+        self.events.iter_mut().for_each(|event| event.recorded = event.recorded.min(self.until));
     }
 }

@@ -9,7 +9,7 @@ mod stakes;
 pub(crate) use peers::ask as peer_status;
 
 use crate::driver::DriverHandle;
-use crate::time_series::{self, EVENTS_KEPT, Recorder, Row, Window};
+use crate::time_series::{self, Recorder, Row, Window};
 use axum::Router;
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use flotilla_failover::status::FailoverStatus;
 use flotilla_net::http::Health;
 use flotilla_net::tls::Tls;
-use flotilla_topology::api::{PdRequest, PdResponse, Status};
+use flotilla_topology::api::{EventKind, PdRequest, PdResponse, Status};
 use flotilla_topology::ids::ClusterId;
 use futures::future::join_all;
 use overview::{Overview, Source, overview};
@@ -39,6 +39,7 @@ const QUERIES_MAX: usize = 2;
 const OVERVIEW_PACES: u32 = 8;
 /// Events in an answer, unless the request says otherwise.
 const EVENTS_DEFAULT: usize = 100;
+const EVENTS_MAX: usize = 1_000;
 
 /// The answer of `/api/v1/overview`.
 #[derive(Serialize)]
@@ -68,6 +69,7 @@ struct HistoryQuery {
 #[serde(deny_unknown_fields)]
 struct EventsQuery {
     limit: Option<usize>,
+    kind: Option<String>,
 }
 
 /// What the handlers need.
@@ -255,10 +257,16 @@ async fn events(
     State(web): State<Arc<Web>>,
     query: Result<Query<EventsQuery>, QueryRejection>,
 ) -> Response {
-    match query.map(|query| query.limit.unwrap_or(EVENTS_DEFAULT)) {
-        Ok(limit @ 1..=EVENTS_KEPT) => Json(web.recorder.tracks.events(limit)).into_response(),
-        Ok(_) => bad_request(&format!("limit must be 1 to {EVENTS_KEPT}")),
-        Err(rejection) => bad_request(&rejection.body_text()),
+    let EventsQuery { limit, kind } = match query {
+        Ok(Query(query)) => query,
+        Err(rejection) => return bad_request(&rejection.body_text()),
+    };
+    match (limit.unwrap_or(EVENTS_DEFAULT), kind.as_deref().map(EventKind::parse).transpose()) {
+        (_, Err(error)) => bad_request(&error),
+        (limit @ 1..=EVENTS_MAX, Ok(kind)) => {
+            Json(web.recorder.tracks.open_events(kind, limit)).into_response()
+        }
+        _ => bad_request(&format!("limit must be 1 to {EVENTS_MAX}")),
     }
 }
 

@@ -34,14 +34,25 @@ impl State {
         }
         let unrecorded = self.unrecorded_groups();
         for (node, load) in self.live_loads() {
-            for &LongScript { group, function, seconds, .. } in &load.scripts {
+            for (at, &LongScript { group, function, seconds, .. }) in
+                load.scripts.iter().enumerate()
+            {
                 if seconds <= SCRIPT_MAX_SECONDS || unrecorded.contains(&group) != problems {
                     continue;
                 }
                 let kind = if function { "function" } else { "script" };
+                let namespace =
+                    self.map.group(group).and_then(|it| self.map.namespace(it.namespace));
+                let which = match namespace.zip(load.script_names.get(at)) {
+                    Some((namespace, name)) => format!(
+                        "; it is `{name:.80}` in namespace `{}`, and `flotilla top` names its client",
+                        namespace.spec.name
+                    ),
+                    None => String::new(),
+                };
                 lines.push(format!(
                     "writes to group {group} wait for a {kind} on node `{node}`: it has run for \
-                     {seconds} s; let it finish, or stop it without effect with `{} KILL`",
+                     {seconds} s; let it finish, or stop it without effect with `{} KILL`{which}",
                     kind.to_uppercase()
                 ));
             }

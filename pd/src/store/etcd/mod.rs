@@ -16,7 +16,7 @@ pub mod access;
 mod members;
 
 use super::{Reign, Store, StoreError};
-use crate::state::durable::{CHANGES_MAX, Change, Records};
+use crate::state::durable::{Change, Records, TRANSACTION_MAX};
 use access::EtcdAccess;
 use etcd_client::{
     Compare, CompareOp, GetOptions, KeyValue, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
@@ -39,7 +39,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(60);
 
 /// etcd's default limit of operations in a transaction. One of them is on the leader key.
 const OPERATIONS_MAX: usize = 128;
-const _: () = assert!(CHANGES_MAX < OPERATIONS_MAX);
+const _: () = assert!(TRANSACTION_MAX < OPERATIONS_MAX);
 
 /// The pause between polls of the leader key, and after an error.
 const CAMPAIGN_PAUSE: Duration = Duration::from_millis(300);
@@ -162,7 +162,7 @@ impl EtcdStore {
     }
 
     async fn write(&self, reign: &Reign, changes: Vec<Change>) -> Result<(), StoreError> {
-        assert!(changes.len() <= CHANGES_MAX, "a step must fit one transaction");
+        assert!(changes.len() <= TRANSACTION_MAX, "a step must fit one transaction");
         let prefix = self.data_prefix();
         let mut ops: Vec<TxnOp> = changes
             .into_iter()
