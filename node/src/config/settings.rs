@@ -2,6 +2,7 @@
 //! and new keys go into [`Options`].
 
 use super::{Config, ConfigError};
+use crate::server::{RunTimeValues, parse_percentiles};
 use flotilla_base::threads::default_raft_threads;
 use flotilla_engine::background::default_compactions;
 use flotilla_net::hosts::is_loopback;
@@ -175,6 +176,26 @@ pub struct Options {
     /// pause](../concepts/guarantees.md#paused-machines). Set it on all nodes. Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]
     pub quorum_reads: bool,
+    /// Microseconds from which a command enters the slow log; -1 turns the log off. Default: 10000.
+    #[serde(deserialize_with = "lenient::micros", alias = "slowlog-log-slower-than")]
+    pub slowlog_log_slower_than: Option<i64>,
+    /// Entries in the slow log. More than 10,000 are never kept. Default: 128.
+    #[serde(deserialize_with = "lenient::number", alias = "slowlog-max-len")]
+    pub slowlog_max_len: Option<usize>,
+    /// Milliseconds from which a command is a latency spike; 0 records none. Default: 0.
+    #[serde(deserialize_with = "lenient::millis", alias = "latency-monitor-threshold")]
+    pub latency_monitor_threshold: Option<u64>,
+    /// Whether commands are added to the histograms, on which the status's note about latency
+    /// depends. Default: `true`.
+    #[serde(deserialize_with = "lenient::flag", alias = "latency-tracking")]
+    pub latency_tracking: Option<bool>,
+    /// The percentiles in `INFO latencystats`. Default: `"50 99 99.9"`.
+    #[serde(alias = "latency-tracking-info-percentiles")]
+    pub latency_tracking_info_percentiles: Option<String>,
+    /// Seconds after which an idle client is closed; 0 closes none. Blocked clients and subscribers
+    /// are exempt. Default: 0.
+    #[serde(deserialize_with = "lenient::seconds")]
+    pub timeout: Option<u32>,
 }
 
 /// The upper limit of `raft_threads` and `compaction_threads`.
@@ -203,7 +224,29 @@ impl Options {
         if let Some(version) = self.redis_version.as_deref().filter(|it| !is_version(it)) {
             problems.push(format!("redis_version ({version:?}) must be three numbers, like 7.4.0"));
         }
+        if let Some(Err(why)) = self.percentiles() {
+            problems.push(format!("latency_tracking_info_percentiles is invalid: {why}"));
+        }
         if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
+    }
+
+    /// Sets the values of `CONFIG SET` that the file has.
+    pub(crate) fn set_run_time(&self, values: &mut RunTimeValues) {
+        fn set<T>(value: &mut T, given: Option<T>) {
+            if let Some(given) = given {
+                *value = given;
+            }
+        }
+        set(&mut values.slowlog_slower_than_us, self.slowlog_log_slower_than);
+        set(&mut values.slowlog_entries_max, self.slowlog_max_len);
+        set(&mut values.latency_threshold_ms, self.latency_monitor_threshold);
+        set(&mut values.latency_tracking, self.latency_tracking);
+        set(&mut values.percentiles, self.percentiles().and_then(Result::ok));
+        set(&mut values.idle_max_seconds, self.timeout.map(u64::from));
+    }
+
+    fn percentiles(&self) -> Option<Result<Vec<f64>, String>> {
+        self.latency_tracking_info_percentiles.as_ref().map(|it| parse_percentiles(it.as_bytes()))
     }
 
     /// The warning for a node whose user `default` has no password. `None` if other machines cannot

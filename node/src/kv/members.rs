@@ -8,8 +8,8 @@ use super::{Error, Kv, Member, MemberChange, MemberState, Parts, Reason, word};
 use crate::server::direct::Call;
 use flotilla_net::pd_client::{PdClient, PdError};
 use flotilla_topology::api::{
-    ClusterMap, ClusterStatus, GroupInfo, NodeInfo, OperationKind, PdRequest, PdResponse,
-    ScheduleRequest,
+    CallResult, ClusterMap, ClusterStatus, GroupInfo, NodeInfo, OperationKind, PdRequest,
+    PdResponse, ScheduleRequest,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -97,9 +97,18 @@ impl Kv {
             })?;
             // Longer than any name, and short enough for messages.
             let node: String = node.escape_debug().take(80).collect();
-            tracing::info!(action, %node, by = %call.identity(), "a member change was requested");
+            let event = call.event(format!("Let node `{node}` {action}."));
             let (started, cancel) = (Instant::now(), call.cancellation());
-            work(Change { parts: parts.clone(), pd, node, started, wait, cancel }).await
+            let change = Change { parts: parts.clone(), pd, node, started, wait, cancel };
+            let changed = work(change).await;
+            call.record(match &changed {
+                Ok(change) => event.ended(CallResult::Done, &change.message),
+                Err(error @ Error::NotApplied { .. }) => {
+                    event.ended(CallResult::Refused, &error.to_string())
+                }
+                Err(error) => event.ended(CallResult::Unknown, &error.to_string()),
+            });
+            changed
         })
         .await
     }

@@ -27,14 +27,13 @@ impl GroupMetrics {
             let log_id = group.applied().log_id;
             let applied = log_id.index as f64;
             metrics::gauge!("flotilla_group_applied_index", "group" => id.to_string()).set(applied);
-            set_leads(id, group.leads());
+            metrics::gauge!("flotilla_group_leads", "group" => id.to_string())
+                .set(f64::from(u8::from(group.leads())));
             // Every leader commits an entry of its term. Applying an old log is no election.
             let previous = before.remove(&id).filter(|&term| term > 0);
             elections += u64::from(previous.is_some_and(|term| term < log_id.term));
             self.terms.insert(id, log_id.term);
         }
-        // These replicas have left the node.
-        before.into_keys().for_each(|id| set_leads(id, false));
         metrics::counter!("flotilla_raft_leader_changes_total").increment(elections);
         if !groups.is_empty() && self.sized.is_none_or(|at| now >= at + SIZE_INTERVAL) {
             self.sized = Some(now);
@@ -47,7 +46,7 @@ impl GroupMetrics {
         let names: BTreeMap<_, _> =
             map.served_namespaces().map(|it| (it.id, &it.spec.name)).collect();
         let of_group: BTreeMap<_, _> = map.groups.iter().map(|it| (it.id, it.namespace)).collect();
-        // A series cannot be removed, so a namespace that has left the node stays at 0.
+        // A namespace that has left the node is at 0 for as long as it exists.
         self.namespace_bytes.values_mut().for_each(|bytes| *bytes = 0);
         for group in groups {
             let name = of_group.get(&group.context.group).and_then(|id| names.get(id));
@@ -61,9 +60,4 @@ impl GroupMetrics {
                 .set(bytes as f64);
         }
     }
-}
-
-fn set_leads(group: GroupId, leads: bool) {
-    metrics::gauge!("flotilla_group_leads", "group" => group.to_string())
-        .set(f64::from(u8::from(leads)));
 }

@@ -2,7 +2,9 @@
 //! map assigns to it, serves clients and other processes, and shuts down gracefully.
 
 mod access;
+mod activity;
 mod archives;
+mod audit;
 mod backlog;
 mod checkpoints;
 mod cluster_port;
@@ -220,13 +222,18 @@ impl Node {
         if let Some(version) = &settings.options.redis_version {
             server.report_version(version);
         }
+        server.change_settings(|values| settings.options.set_run_time(values));
+        let activity = Arc::new(activity::Activity::new(&routes, &logs, server.observer()));
         let extra_ports = start_discovery(&server, &settings).await?;
         let forwarder = start_forwarding(&server, &settings, &router).await?;
         let (resp, cluster_resp) = listen_for_clients(&server, config, &routes).await?;
         let rpc = match &tls {
             Some(tls) => {
+                let others = rpc_service(&routes, &raft, &router, &integrity);
+                let (routes, observer) = (routes.clone(), server.observer());
+                let others = Arc::new(audit::AuditService { others, routes, server: observer });
                 let service = Arc::new(forwarding::ForwardingService {
-                    others: rpc_service(&routes, &raft, &router, &integrity),
+                    others: Arc::new(activity::ActivityService::around(others, activity.clone())),
                     router: forwarder.clone(),
                     clients: server.direct(),
                 });
@@ -277,6 +284,12 @@ impl Node {
             let warn = security::warn_while_unprotected(users, warning, own_pd.clone());
             tokio::spawn(stop.clone().run_until_cancelled_owned(warn));
         }
+        if let Some(pd) = own_pd.clone() {
+            tokio::spawn(
+                stop.clone().run_until_cancelled_owned(audit::send(server.observer(), pd)),
+            );
+        }
+        report::start_activity(&keeper, activity, &stop);
         let access = Access::start(config, api_port, (&server, &router, &keeper), own_pd);
         report::start(config, &keeper, &router, server.activity(), &stop);
         checkpoints::keep_trimming(&routes, &stop);

@@ -36,6 +36,7 @@ use flotilla_engine::throttle::Writes;
 use flotilla_group::replica::Group;
 use flotilla_group::sync::conflict_counts;
 use flotilla_net::http::Health;
+use flotilla_net::subjects::{self, Subjects};
 use flotilla_topology::api::{
     ClusterMap, GroupInfo, GroupSafeTime, NodeLoad, NodeReport, NodeUsage, ReplicaInfo,
 };
@@ -44,7 +45,7 @@ use flotilla_topology::policy::DiskRoom;
 use parking_lot::{Mutex, MutexGuard};
 use replicas::{ReplicaWatch, Sample};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -68,6 +69,7 @@ struct Observed {
     failures: Failures,
     usage: Option<NodeUsage>,
     load: Option<NodeLoad>,
+    activity: Option<Weak<super::activity::Activity>>,
     sampled: Option<Instant>,
     replicas: BTreeMap<(GroupId, ReplicaId), ReplicaWatch>,
     /// The children that a split must copy again, and since when.
@@ -102,7 +104,11 @@ impl Monitor {
 
     /// The sizes and loads of the replicas; `None` before the first sample.
     pub fn load(&self) -> Option<NodeLoad> {
-        self.0.lock().load.clone()
+        let observed = self.0.lock();
+        let activity = observed.activity.as_ref().and_then(Weak::upgrade);
+        let mut load = observed.load.clone()?;
+        load.vitals = activity.and_then(|it| it.vitals()).map(Box::new);
+        Some(load)
     }
 
     /// Local groups that have no working leader.
@@ -167,6 +173,28 @@ pub fn start(
     tokio::spawn(until().run_until_cancelled_owned(sampling));
 }
 
+/// Starts to follow the node's activity, and to export only the metrics of what it serves.
+pub(super) fn start_activity(
+    keeper: &Arc<GroupKeeper>,
+    activity: Arc<super::activity::Activity>,
+    stop: &CancellationToken,
+) {
+    let (routes, node) = (keeper.routes.clone(), keeper.clone());
+    let probe = stop.clone().run_until_cancelled_owned(activity.clone().probe());
+    routes.workers.spawn(async { _ = probe.await });
+    let run = activity.clone().run(move || {
+        let usage = node.monitor.0.lock().usage.clone();
+        (usage, node.is_throttled())
+    });
+    keeper.monitor.0.lock().activity = Some(Arc::downgrade(&activity));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(run));
+    let subjects = subjects::follow(move || Subjects {
+        map: routes.map(),
+        groups: routes.groups().iter().map(|group| group.context.group).collect(),
+    });
+    tokio::spawn(stop.clone().run_until_cancelled_owned(subjects));
+}
+
 async fn sample(keeper: Arc<GroupKeeper>, router: Arc<Router>, mut activity: Activity, disk: Disk) {
     let mut reader = safe_time::SafeTimes::default();
     loop {
@@ -207,9 +235,13 @@ fn sample_absent_voters(keeper: &GroupKeeper) {
 }
 
 impl GroupKeeper {
+    fn is_throttled(&self) -> bool {
+        self.engine.throttle().wait(Writes::Led, Instant::now()).is_some()
+    }
+
     /// The report for the next heartbeat.
     pub fn report(&self) -> NodeReport {
-        let throttled = self.engine.throttle().wait(Writes::Led, Instant::now()).is_some();
+        let throttled = self.is_throttled();
         let groups = self.routes.groups();
         let syncing = groups.iter().filter(|group| self.routes.is_syncing(group));
         // A group whose rows cannot be read is reported as damaged elsewhere.

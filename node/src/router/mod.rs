@@ -68,6 +68,7 @@ pub(crate) use replica_reads::ReplicaReads;
 #[doc(hidden)]
 pub use routes::RoutingTable as Places;
 pub use routes::{RoutingTable, Target};
+pub(crate) use scatter::group_of;
 pub use wait::POLLS_FORWARDED_MAX;
 
 use crate::config::Config;

@@ -74,6 +74,8 @@ pub struct RoutingTable {
     changing_groups: Mutex<()>,
     clients: Mutex<HashMap<Role, BTreeMap<String, Client>, DefaultHashBuilder>>,
     clients_memory: OnceLock<Arc<Budget>>,
+    /// Where the commands that other clusters forward are counted.
+    pub(crate) samples: OnceLock<Arc<crate::server::samples::Samples>>,
     pub(super) key_counts: Arc<KeyCounts>,
     pub(crate) backups: Backups,
     pub(super) awaited: Awaited,
@@ -131,6 +133,7 @@ impl RoutingTable {
             changing_groups: Mutex::default(),
             clients: Mutex::default(),
             clients_memory: OnceLock::new(),
+            samples: OnceLock::new(),
             key_counts: Arc::default(),
             backups: Backups::default(),
             awaited: Awaited::default(),

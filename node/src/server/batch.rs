@@ -17,7 +17,7 @@ mod replies;
 mod search;
 mod transactions;
 
-pub(crate) use deletions::deletes_in_bulk;
+pub(crate) use deletions::{deletes_in_bulk, describe_deletion};
 pub(super) use replies::Answer;
 
 use super::backend::{ClientPort, SessionView};
@@ -33,7 +33,7 @@ use super::socket::{ClientSocket, End};
 use super::transaction::Closed;
 use bytes::Bytes;
 use flotilla_eval::StreamWait;
-use flotilla_protocol::command::{Command, CommandError, Family, Id, Place};
+use flotilla_protocol::command::{Command, CommandError, Family, Id, Place, is_container};
 use flotilla_protocol::resp::Reply;
 use provisional::ProvisionalReplies;
 use replies::Slot;
@@ -237,9 +237,11 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         }
         if scripting::is_scripting(&command) {
             let spec = command.spec;
+            let container = is_container(spec.id).then(|| command.clone());
             command = match scripting::prepare(self.session, command).await {
                 Ok(prepared) => prepared,
                 Err(reply) => {
+                    container.inspect(|command| self.audit(command, &reply));
                     self.session.shared.stats.answered(spec, &reply, self.started.elapsed());
                     return self.answer(reply);
                 }
@@ -302,6 +304,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         self.session.record.begin(name);
         self.session.authorize(&command)?;
         self.session.check_region(&command)?;
+        self.session.sample(name, &command);
         Ok(command)
     }
 
@@ -322,6 +325,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             false => Some(local::execute(self.session, &command)),
         };
         let Some(reply) = reply else { return };
+        self.audit(&command, &reply);
         let reply = self.admit(reply, false);
         let now = Instant::now();
         self.session.shared.stats.answered(spec, &reply, now - self.started);

@@ -68,6 +68,8 @@ pub(super) struct ClientState {
     pub(super) command: &'static str,
     /// The commands that it has sent, with the current one.
     pub(super) commands: u64,
+    /// The target and the seal of the last script or function in the batch that it executes.
+    pub(super) script: Option<(Bytes, Bytes)>,
     pub(super) active: Instant,
     pub(super) input_bytes: usize,
     pub(super) output_bytes: usize,
@@ -126,6 +128,14 @@ impl ClientRecord {
         let waits = self.waits.lock().is_some() || pushes.is_subscriber() || pushes.monitor;
         let state = self.state.lock();
         !waits && !state.paused && state.output_bytes == 0 && state.active.elapsed() > time
+    }
+
+    /// Its state, if it has been waiting for a write or a script for this long.
+    pub(super) fn executing_for(&self, time: Duration) -> Option<ClientState> {
+        let state = self.state.lock();
+        let executes = state.reply_pending && !state.paused && state.output_bytes == 0;
+        let state = (executes && state.active.elapsed() >= time).then_some(state)?.clone();
+        self.waits.lock().is_none().then_some(state)
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
@@ -246,6 +256,7 @@ impl Clients {
             input_bytes: 0,
             output_bytes: 0,
             reply_pending: false,
+            script: None,
             paused: false,
             no_touch: false,
         };

@@ -185,6 +185,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let unread = self.socket.has_unread();
         self.session.record.update(|state| {
             state.reply_pending &= unread;
+            state.script = None;
             state.active = std::time::Instant::now();
             state.input_bytes = input_bytes;
         });

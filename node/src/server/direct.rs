@@ -19,6 +19,7 @@ use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::acl::namespace_named;
 use flotilla_protocol::command::Command;
 use flotilla_protocol::resp::Reply;
+use flotilla_topology::api::{Event, EventCaller, EventKind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
@@ -199,10 +200,16 @@ impl Call {
         self.replies.clone()
     }
 
-    /// The user and the address, for the log.
-    pub(crate) fn identity(&self) -> String {
+    /// The event of an administrative action that this caller begins now.
+    pub(crate) fn event(&self, action: String) -> Event {
         let user = if self.is_owner { "(owner)" } else { &*self.session.login.account().name };
-        format!("{} at {}", user.escape_debug(), self.session.record.peer)
+        let caller = EventCaller::new(user, self.session.record.peer.clone());
+        Event::of_call(EventKind::Client, flotilla_base::clock::wall_ms(), action, caller)
+    }
+
+    /// Records such an event, once it has ended.
+    pub(crate) fn record(&self, event: Event) {
+        self.session.shared.audit.add(event);
     }
 
     /// The session as the backend sees it.
@@ -309,6 +316,7 @@ impl Call {
         if shared.monitors.any() {
             commands.iter().for_each(|command| self.session.show_to_monitors(command));
         }
+        commands.iter().for_each(|command| self.session.sample(display_name(command), command));
         self.session.record.update(|state| state.reply_pending = writes);
         Ok(())
     }
@@ -327,6 +335,7 @@ impl Call {
     pub(crate) fn count(&self, command: &Command, reply: &Reply) {
         let (shared, took) = (&self.session.shared, self.started.elapsed());
         shared.stats.answered(command.spec, reply, took);
+        shared.audit(&self.session.record, command, reply);
         shared.timed(&self.session.record, std::slice::from_ref(command), took);
     }
 

@@ -1,6 +1,7 @@
 //! Listens on the RESP ports and spawns one task per client.
 
 use super::acl_log::AclLog;
+use super::audit::AuditQueue;
 use super::backend::{Backend, ClientPort};
 use super::clients::Clients;
 use super::config::{ServerConfig, ServerConfigError};
@@ -11,9 +12,11 @@ use super::input::RESERVED_FACTOR;
 use super::memory::{Budget, Charge};
 use super::pause::Pause;
 use super::push::Monitors;
+use super::samples::Samples;
 use super::session::Session;
 use super::settings::Settings;
 use super::slow::SlowCommands;
+use super::slowest::Slowest;
 use super::socket::linger;
 use super::stats::Stats;
 use super::tls::{self, Accepted, HANDSHAKE_MAX};
@@ -51,6 +54,9 @@ pub(super) struct Shared {
     pub(super) stats: Stats,
     pub(super) settings: Settings,
     pub(super) slow: parking_lot::Mutex<SlowCommands>,
+    pub(super) slowest: Slowest,
+    pub(super) samples: Arc<Samples>,
+    pub(super) audit: AuditQueue,
     pub(super) pause: Pause,
     pub(super) clients: Arc<Clients>,
     pub(super) departures: Departures,
@@ -104,6 +110,9 @@ impl Shared {
             reply_deadline: backend.reply_deadline(),
             settings: Settings::new(&config),
             slow: Default::default(),
+            slowest: Slowest::default(),
+            samples: Arc::default(),
+            audit: AuditQueue::default(),
             pause: Pause::default(),
             backend,
             config,
@@ -188,6 +197,16 @@ impl Server {
     /// A sampler of the rate and latency of commands.
     pub(crate) fn activity(&self) -> super::activity::Activity {
         super::activity::Activity::new(self.shared.clone())
+    }
+
+    pub(crate) fn observer(&self) -> super::observer::Observer {
+        super::observer::Observer(self.shared.clone())
+    }
+
+    /// Changes settings as `CONFIG SET` does.
+    pub(crate) fn change_settings(&self, change: impl FnOnce(&mut super::RunTimeValues)) {
+        self.shared.settings.change(change);
+        super::local::config::follow_settings(&self.shared);
     }
 
     /// Access for callers without a RESP connection.

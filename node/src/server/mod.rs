@@ -26,6 +26,7 @@
 
 mod acl_log;
 pub(crate) mod activity;
+pub(crate) mod audit;
 mod backend;
 mod batch;
 mod batch_limits;
@@ -45,16 +46,19 @@ mod listener;
 mod local;
 mod login;
 mod memory;
+pub(crate) mod observer;
 mod pause;
 mod presence;
 mod push;
 mod queued_select;
 mod releases;
+pub(crate) mod samples;
 mod scripting;
 mod session;
 mod settings;
 pub(crate) mod shards;
 mod slow;
+pub(crate) mod slowest;
 mod socket;
 mod stats;
 #[cfg(test)]
@@ -65,8 +69,8 @@ mod written;
 
 pub(crate) use backend::SCRIPT_TIME_LIMIT_NAMES;
 pub use backend::{Backend, ClientPort, SessionView};
-pub(crate) use batch::deletes_in_bulk;
 pub use batch::{BATCH_BYTES_MAX, COMMANDS_MAX};
+pub(crate) use batch::{deletes_in_bulk, describe_deletion};
 pub(crate) use batch_limits::SERIES_BYTES_MAX;
 pub(crate) use batch_limits::pipeline_too_large;
 pub use batch_limits::{BatchLimits, Executed};
@@ -82,6 +86,7 @@ pub use memory::{Budget, ReplyMemory};
 pub(crate) use presence::{Presence, Sender};
 pub use push::{Demand, Hub, Progress, Space, space_of};
 pub(crate) use releases::{GroupKeys, Releases, unconfirmed_write};
+pub(crate) use settings::{Values as RunTimeValues, parse_percentiles};
 pub(crate) use transaction::FOREIGN_GROUP;
 pub(crate) use written::other_databases;
 

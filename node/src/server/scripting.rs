@@ -2,6 +2,7 @@
 
 use super::local;
 use super::session::Session;
+use super::slowest::script_of;
 use flotilla_group::messages::transaction::Transaction;
 use flotilla_protocol::command::{Command, Family, is_container, subcommand};
 use flotilla_protocol::resp::Reply;
@@ -20,7 +21,9 @@ pub(super) async fn prepare(session: &mut Session, command: Command) -> Result<C
         }
     }
     let (view, rights) = (session.view()?, session.login.account().wire_rights.clone());
-    session.shared.backend.clone().prepare_script(view, command, rights).await
+    let prepared = session.shared.backend.clone().prepare_script(view, command, rights).await?;
+    session.record.update(|state| state.script = script_of(&prepared));
+    Ok(prepared)
 }
 
 /// Prepares the scripts of a TXN. An error is the reply to all of it.

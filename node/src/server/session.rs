@@ -12,6 +12,7 @@ use super::login::Login;
 use super::presence::Presence;
 use super::push::{Pushes, Space};
 use super::releases::Unreleased;
+use super::samples::Sample;
 use super::transaction::Pending;
 use super::written::Written;
 use flotilla_protocol::command::{Command, Id};
@@ -193,6 +194,20 @@ impl Session {
     /// Drops the push state if nothing is left of it.
     pub(super) fn release_pushes(&mut self) {
         self.pushes.take_if(|pushes| pushes.release_if_unused());
+    }
+
+    /// Counts a command of this name for `flotilla top`.
+    #[inline]
+    pub(super) fn sample(&self, name: &'static str, command: &Command) {
+        self.shared.samples.offer(|| {
+            let (key, user) = (command.first_key().map(|key| &key[..]), &self.login.account().name);
+            Sample::new(
+                (name, key),
+                &self.namespace,
+                user,
+                (&self.record.peer, &self.record.name()),
+            )
+        });
     }
 
     pub(super) fn show_to_monitors(&self, command: &Command) {

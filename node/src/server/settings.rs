@@ -1,4 +1,5 @@
-//! The settings that CONFIG SET can change. They belong to this node and last until it restarts.
+//! The settings that CONFIG SET can change. They belong to this node, which starts with the values
+//! of its file.
 
 use super::config::ServerConfig;
 use parking_lot::Mutex;
@@ -7,17 +8,35 @@ use std::time::Duration;
 
 /// One consistent set of values, with Redis' meanings and defaults.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Values {
+pub(crate) struct Values {
     /// Negative turns the slow log off.
-    pub(super) slowlog_slower_than_us: i64,
-    pub(super) slowlog_entries_max: usize,
+    pub(crate) slowlog_slower_than_us: i64,
+    pub(crate) slowlog_entries_max: usize,
     /// 0 turns the latency monitor off.
-    pub(super) latency_threshold_ms: u64,
-    pub(super) latency_tracking: bool,
-    pub(super) percentiles: Vec<f64>,
+    pub(crate) latency_threshold_ms: u64,
+    pub(crate) latency_tracking: bool,
+    pub(crate) percentiles: Vec<f64>,
     /// 0 keeps idle clients connected.
-    pub(super) idle_max_seconds: u64,
-    pub(super) clients_max: usize,
+    pub(crate) idle_max_seconds: u64,
+    pub(crate) clients_max: usize,
+}
+
+/// Percentiles in each line of INFO latencystats.
+const PERCENTILES_MAX: usize = 64;
+
+/// The errors are those of Redis.
+pub(crate) fn parse_percentiles(text: &[u8]) -> Result<Vec<f64>, String> {
+    const NAME: &str = "latency-tracking-info-percentiles";
+    let percentile = |word: &str| match word.parse::<f64>() {
+        Ok(percent) if (0.0..=100.0).contains(&percent) => Ok(percent),
+        Ok(_) => Err(format!("{NAME} parameters should sit between [0.0,100.0]")),
+        Err(_) => Err(format!("Invalid {NAME} parameters")),
+    };
+    let text = String::from_utf8_lossy(text);
+    if text.split_whitespace().count() > PERCENTILES_MAX {
+        return Err(format!("{NAME} takes {PERCENTILES_MAX} parameters at most"));
+    }
+    text.split_whitespace().map(percentile).collect()
 }
 
 impl Values {

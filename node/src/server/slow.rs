@@ -100,9 +100,18 @@ pub(super) struct SlowCommands {
 }
 
 impl Shared {
+    /// Whether [`Shared::timed`] records commands that took this long.
+    #[inline]
+    pub(super) fn is_slow(&self, took: Duration) -> bool {
+        self.settings.is_slow(took) || self.slowest.is_beaten_by(took)
+    }
+
     /// Records commands that together took this long, if that is slow.
     #[inline]
     pub(super) fn timed(&self, client: &ClientRecord, commands: &[Command], took: Duration) {
+        if self.slowest.is_beaten_by(took) {
+            self.slowest.offer(client, commands, took);
+        }
         if self.settings.is_slow(took) && !commands.is_empty() {
             self.record_slow(client, commands, took);
         }
@@ -135,7 +144,7 @@ impl Shared {
 }
 
 /// Shortened copies of the arguments, without secrets.
-fn logged_args(command: &Command) -> Vec<Bytes> {
+pub(super) fn logged_args(command: &Command) -> Vec<Bytes> {
     let unsealed = unsealed(command);
     let command = unsealed.as_ref().unwrap_or(command);
     let count = command.args.len();

@@ -41,6 +41,7 @@ use flotilla_base::threads::RaftThreads;
 use flotilla_client::leader::NodeClients;
 use flotilla_net::http::{Health, Http, ready_route};
 use flotilla_net::pd_client::{PdClient, PdError};
+use flotilla_net::subjects::{self, Subjects};
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::Server;
 use flotilla_raft::RaftGroups;
@@ -206,6 +207,13 @@ impl Syncer {
         tasks.spawn(Arc::clone(&shared).serve_pd());
         let (leaders, applied) = (shared.leaders.clone(), Arc::clone(&shared.mesh_applied));
         tasks.spawn(applied_mesh::follow(leaders, shared.map.clone(), applied));
+        let (map, name) = (shared.map.clone(), shared.info.name.clone());
+        tasks.spawn(subjects::follow(move || {
+            let map = map.borrow().clone();
+            let all = map.iter().flat_map(|map| &map.groups);
+            let own = all.filter(|group| group.learners.iter().any(|it| it.syncer == name));
+            Subjects { groups: own.map(|group| group.id).collect(), map }
+        }));
         let (rpc, http) = (Some(rpc), Some(http));
         Ok(Syncer { shared, rpc, http, tasks, addresses, _threads: threads })
     }

@@ -92,7 +92,8 @@ impl Report {
         }
     }
 
-    /// Logs what an operator should know when a server starts with these values.
+    /// Logs what an operator should know when a server starts with these values, and keeps them
+    /// for `flotilla report`.
     pub fn log(&self, file: Option<&Path>) {
         // A pipe, such as `<(...)`, cannot be read twice.
         let text = file.filter(|file| file.is_file()).and_then(|file| read_text(file).ok());
@@ -102,6 +103,7 @@ impl Report {
         tracing::info!("using {}", file.into_iter().chain(paths).collect::<Vec<_>>().join(" "));
         self.warnings.iter().chain(&units).for_each(|warning| tracing::warn!("{warning}"));
         self.problems.iter().for_each(|problem| tracing::error!("{problem}"));
+        flotilla_net::http::report_settings(self.text());
     }
 
     pub fn text(&self) -> String {

@@ -100,6 +100,12 @@ pub fn node(settings: &flotilla_node::Settings) -> Report {
     report.set("keep_before_rewind", format!("{:?}", settings.keep_before_rewind()));
     report.set("quorum_reads", options.quorum_reads);
     report.set("redis_version", options.redis_version.as_deref());
+    report.set("slowlog_log_slower_than", options.slowlog_log_slower_than);
+    report.set("slowlog_max_len", options.slowlog_max_len);
+    report.set("latency_monitor_threshold", options.latency_monitor_threshold);
+    report.set("latency_tracking", options.latency_tracking);
+    report.set("latency_tracking_info_percentiles", &options.latency_tracking_info_percentiles);
+    report.set("timeout", options.timeout);
     config.tls.iter().for_each(|files| report.tls(files));
     let (file, env) = (config.requirepass_file.as_deref(), config.requirepass_env.as_deref());
     report.password("requirepass", config.requirepass.as_deref(), file, env);

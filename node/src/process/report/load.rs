@@ -6,10 +6,14 @@ use crate::process::disk::Disk;
 use crate::process::groups::{GroupKeeper, snapshots};
 use flotilla_base::ticks::next_tick;
 use flotilla_group::messages::split::SplitGate;
+use flotilla_group::replica::Group;
+use flotilla_model::keys;
+use flotilla_model::view::Rows;
 use flotilla_script::CallKind;
 use flotilla_topology::api::{GroupLoad, IncompleteGroup, LongScript, NodeLoad, SentSnapshot};
+use flotilla_topology::database::database_number;
 use flotilla_topology::ids::{GroupId, ReplicaId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -21,6 +25,8 @@ const LOAD_SECONDS: f64 = 30.0;
 const WARM_UP: Duration = Duration::from_secs(90);
 /// The time constant with which a fall in size is forgotten. It spans several compactions.
 const SWING_SECONDS: f64 = 900.0;
+/// A larger replica is not read to find out whether it is empty: it may have many deleted rows.
+const EMPTY_BYTES_MAX: u64 = 64 << 10;
 
 /// The figures of one replica.
 #[derive(Default)]
@@ -30,6 +36,8 @@ struct Meter {
     bytes: u64,
     swing_bytes: f64,
     sized: Option<Instant>,
+    /// Whether the replica had no row of a key, and its applied index then.
+    emptiness: Option<(bool, u64)>,
 }
 
 impl Meter {
@@ -41,6 +49,14 @@ impl Meter {
         let fall = self.bytes.saturating_sub(bytes) as f64;
         self.swing_bytes = fall.max(self.swing_bytes * (-seconds / SWING_SECONDS).exp());
         (self.served, self.bytes) = (served, bytes);
+    }
+
+    /// Reads the rows only of a replica that is small, and only after it has changed.
+    fn is_empty(&mut self, group: &Group) -> bool {
+        let index = group.applied().log_id.index;
+        self.emptiness.take_if(|(_, read_at)| *read_at != index);
+        let read = || (group.rows().scan(keys::of_kind(keys::HEAD), false).next().is_none(), index);
+        self.bytes <= EMPTY_BYTES_MAX && self.emptiness.get_or_insert_with(read).0
     }
 
     fn load(&self, group: GroupId) -> GroupLoad {
@@ -56,11 +72,13 @@ struct Meters {
     sampled: Instant,
     replicas: BTreeMap<(GroupId, ReplicaId), Meter>,
     mixed_slots: Window,
+    /// The long scripts that still run.
+    logged_scripts: BTreeSet<(GroupId, String)>,
 }
 
 impl Meters {
     fn sample(&mut self, keeper: &GroupKeeper, now: Instant) -> NodeLoad {
-        let mut before = std::mem::take(&mut self.replicas);
+        let (mut before, mut empty) = (std::mem::take(&mut self.replicas), Vec::new());
         for group in keeper.routes.groups() {
             let key = (group.context.group, group.replica);
             let mut meter = before.remove(&key).unwrap_or_default();
@@ -72,6 +90,10 @@ impl Meters {
                 meter.sized = Some(now);
             }
             meter.observe(group.commands_served(), bytes, now - self.sampled);
+            let database = group.namespace.get().and_then(|name| database_number(name));
+            if database > Some(0) && group.leads() && meter.is_empty(&group) {
+                empty.push(key.0);
+            }
             self.replicas.insert(key, meter);
         }
         let forwarding = keeper.routes.forwarding.stats.sample(now - self.sampled, now);
@@ -80,6 +102,7 @@ impl Meters {
         // After the sizes, so that the free space accounts for all that they include.
         let mut load = NodeLoad::new(groups, self.disk.usage().map(|_| self.disk.spare_bytes()));
         load.disk = self.disk.report(keeper);
+        load.empty = empty;
         load.forwarding = forwarding.map(Box::new);
         load.warming_up = now < self.started + WARM_UP;
         load.mixed_slots = Some(self.mixed_slots.sample(&keeper.routes, now - self.started));
@@ -95,10 +118,18 @@ impl Meters {
             {
                 let function = kind == CallKind::Function;
                 load.scripts.push(LongScript::new(group.context.group, function, time.as_secs()));
+                let script = group.scripts.call_name();
+                if self.logged_scripts.insert((group.context.group, script.clone())) {
+                    let namespace = group.namespace.get().map(String::as_str);
+                    let group = group.context.group.0;
+                    tracing::warn!(namespace, group, script, "writes wait for a long script");
+                }
+                load.script_names.push(script);
             }
             let moving = snapshots(&group).into_iter().filter(|it| it.done_bytes > 0);
             load.snapshots.extend(moving.map(SentSnapshot::from));
         }
+        self.logged_scripts.retain(|(id, _)| load.scripts.iter().any(|it| it.group == *id));
         load
     }
 }
@@ -106,8 +137,9 @@ impl Meters {
 /// Keeps the monitor's figures current for as long as it is polled.
 pub(super) async fn run(keeper: Arc<GroupKeeper>, disk: Disk, rtt: Duration) {
     let started = Instant::now();
-    let (replicas, mixed_slots) = (BTreeMap::new(), Window::default());
-    let mut meters = Meters { disk, started, sampled: started, replicas, mixed_slots };
+    let (replicas, mixed_slots, logged_scripts) = Default::default();
+    let mut meters =
+        Meters { disk, started, sampled: started, replicas, mixed_slots, logged_scripts };
     loop {
         let keeper = keeper.clone();
         let sampling = tokio::task::spawn_blocking(move || {

@@ -2,8 +2,7 @@
 //! from which archives list the time to restore.
 
 use crate::router::Router;
-use crate::server::{ClientPort, SessionView};
-use flotilla_eval::{BulkClean, CleanCursor};
+use crate::server::{ClientPort, SessionView, describe_deletion};
 use flotilla_group::messages::backup::DeletionNote;
 use flotilla_group::messages::transaction::Ask;
 use flotilla_protocol::command::{Command, Id};
@@ -19,16 +18,6 @@ use std::time::Duration;
 const GROUPS_AT_ONCE: usize = 64;
 /// A group without a leader delays the command for this long, and then misses the note.
 const NOTES_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The command as text, unless it is a dry run, a later step of a clean, or an invalid clean.
-fn describe(command: &Command) -> Option<String> {
-    if !command.is_clean() {
-        return Some(command.spec.name.to_ascii_uppercase());
-    }
-    let clean = BulkClean::parse(&command.args[2..]).ok()?;
-    let is_first = clean.cursor.clone().unwrap_or_default() == CleanCursor::default();
-    (is_first && !clean.dry_run).then(|| format!("FLOTILLA CLEAN {clean}"))
-}
 
 /// The namespaces that the command deletes from; none if it will be refused.
 fn scope(map: &ClusterMap, selected: NamespaceId, command: &Command) -> Vec<NamespaceId> {
@@ -49,7 +38,9 @@ impl Router {
         command: Command,
         client: String,
     ) {
-        let (Some(map), Some(text)) = (self.routes.map(), describe(&command)) else { return };
+        let (Some(map), Some(text)) = (self.routes.map(), describe_deletion(&command)) else {
+            return;
+        };
         let mut scope = scope(&map, session.namespace, &command);
         if scope.is_empty() {
             return;

@@ -7,6 +7,7 @@ use super::execute::Client;
 use super::scope;
 use crate::router::Router;
 use crate::server::discovery::Writability;
+use crate::server::samples::Sample;
 use crate::server::{BatchLimits, ClientPort, SessionView, deletes_in_bulk, unknown_outcome};
 use flotilla_group::messages::forward_frame::{Frame, FrameAnswer, Framing, HOLD_MAX, OnDetour};
 use flotilla_group::messages::forwarding::{ForwardAnswer, ForwardRequest, Step, StepOutcome};
@@ -162,6 +163,18 @@ impl Router {
         (ForwardAnswer::Executed { outcomes, token: None }, release)
     }
 
+    /// Counts the commands for `flotilla top`. Their clients and users are known only to the peer.
+    fn sample_forwarded(&self, map: &ClusterMap, peer: ClusterId, request: &ForwardRequest) {
+        let Some(samples) = self.routes.samples.get() else { return };
+        for command in request.steps.iter().flat_map(Step::commands) {
+            samples.offer(|| {
+                let client = format!("(forwarded by {})", map.peer(peer).map_or("", |it| &it.name));
+                let command = (command.spec.name, command.first_key().map(|key| &key[..]));
+                Sample::new(command, &request.namespace, &client, (&client, b""))
+            });
+        }
+    }
+
     /// The request's namespace, if this cluster is its open home.
     fn open_namespace<'m>(
         &self,
@@ -193,6 +206,7 @@ impl Router {
             protocol: if request.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 },
             reply_bytes_max: BATCH_REPLY_BYTES_MAX,
         };
+        self.sample_forwarded(map, peer, request);
         if let Some(deleter) = &request.deleter {
             let bulk = request.steps.iter().flat_map(Step::commands).find(|it| deletes_in_bulk(it));
             if let Some(command) = bulk.cloned() {

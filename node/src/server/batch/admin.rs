@@ -40,11 +40,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         self.session.shared.timed(&self.session.record, commands, took);
     }
 
+    /// Records an answered command, if it is administrative.
+    #[inline]
+    pub(super) fn audit(&self, command: &Command, reply: &Reply) {
+        self.session.shared.audit(&self.session.record, command, reply);
+    }
+
     /// Like `timed`, for commands that completed `since_start` after the batch started. They are
     /// charged the time since the previous replies, which saves reading the clock again.
     pub(super) fn timed_until(&mut self, commands: &[Command], since_start: Duration) {
         let before = std::mem::replace(&mut self.answered_after, since_start);
-        if self.session.shared.settings.is_slow(since_start) {
+        if self.session.shared.is_slow(since_start) {
             self.timed(commands, since_start.saturating_sub(before));
         }
     }
@@ -225,6 +231,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         };
         let took = self.started.elapsed();
         self.session.shared.stats.answered(command.spec, &reply, took);
+        self.audit(&command, &reply);
         self.timed_until(&[command], took);
         self.answer(reply);
     }

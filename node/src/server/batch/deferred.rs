@@ -152,7 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     /// Gives the slow log the commands of transactions, which say more than their `EXEC`.
     fn time_queued<'c>(&mut self, commands: impl Iterator<Item = &'c Command>) {
         let took = self.started.elapsed();
-        if self.session.shared.settings.is_slow(took) {
+        if self.session.shared.is_slow(took) {
             self.timed_until(&Vec::from_iter(commands.cloned()), took);
         }
     }
@@ -164,6 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         let counted = closed.with_replies(of_group).into_iter().filter_map(|(command, reply)| {
             reply.inspect(|reply| {
                 self.session.shared.stats.answered(command.spec, reply, took);
+                self.audit(&command, reply);
                 self.session.note_reply(reply);
             })
         });

@@ -1,6 +1,7 @@
 //! Tells the backend which client is about to flush, clean or delete many keys.
 
 use super::Batch;
+use flotilla_eval::{BulkClean, CleanCursor};
 use flotilla_protocol::command::{Command, Id};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -20,6 +21,16 @@ pub(crate) fn deletes_in_bulk(command: &Command) -> bool {
     matches!(command.spec.id, Id::FlushDb | Id::FlushAll)
         || command.is_clean()
         || deletes_many_keys(command)
+}
+
+/// The command as text, unless it is a dry run, a later step of a clean, or an invalid clean.
+pub(crate) fn describe_deletion(command: &Command) -> Option<String> {
+    if !command.is_clean() {
+        return Some(command.spec.name.to_ascii_uppercase());
+    }
+    let clean = BulkClean::parse(&command.args[2..]).ok()?;
+    let is_first = clean.cursor.clone().unwrap_or_default() == CleanCursor::default();
+    (is_first && !clean.dry_run).then(|| format!("FLOTILLA CLEAN {clean}"))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {

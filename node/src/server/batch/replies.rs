@@ -108,7 +108,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                     self.session.shared.stats.answered(spec, &reply, took);
                     self.session.note_reply(&reply);
                     bytes += size;
-                    self.provisional.note_reply(self.answers.len(), executed.next());
+                    let command = executed.next();
+                    command.inspect(|command| self.audit(command, &reply));
+                    self.provisional.note_reply(self.answers.len(), command);
                     Answer { reply: (!silent).then_some(reply), protocol }
                 }
             };

@@ -26,6 +26,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         };
         let took = self.started.elapsed();
         self.session.shared.stats.answered(command.spec, &reply, took);
+        self.audit(&command, &reply);
         self.timed_until(&[command], took);
         self.answer(reply);
     }

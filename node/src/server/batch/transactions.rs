@@ -142,6 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                 None => Box::pin(self.queued_local(&command)).await.unwrap_or_else(|error| error),
             };
             shared.stats.answered(command.spec, &reply, took);
+            shared.audit(&record, &command, &reply);
             shared.timed(&record, std::slice::from_ref(&command), own);
             if let Some((namespace, record)) = &shown {
                 let sent = flotilla_group::messages::script::unsealed(&command);
@@ -168,10 +169,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
                         return reply;
                     }
                 }
-                match scripting::prepare_all(self.session, transaction).await {
+                let flush = transaction.commands().find(|it| it.spec.id == Id::FlushDb).cloned();
+                let reply = match scripting::prepare_all(self.session, transaction).await {
                     Ok(transaction) => self.transact(view, transaction, Some(false)).await,
                     Err(reply) => reply,
-                }
+                };
+                flush.inspect(|flush| self.audit(flush, &reply));
+                reply
             }
         }
     }

@@ -1,8 +1,9 @@
 //! CONFIG: this node's settings, under their Redis names where those exist.
 
 use super::super::backend::{ClientPort, SCRIPT_TIME_LIMIT_NAMES};
+use super::super::listener::Shared;
 use super::super::session::Session;
-use super::super::settings::Values;
+use super::super::settings::{Values, parse_percentiles};
 use super::{error_about, integer, kill, syntax_error};
 use bytes::Bytes;
 use flotilla_eval::notify::{self, format_flags, parse_flags};
@@ -10,10 +11,9 @@ use flotilla_protocol::command::{Command, glob_matches};
 use flotilla_protocol::resp::Reply;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// Percentiles in each line of INFO latencystats.
-const PERCENTILES_MAX: usize = 64;
 /// A pattern waits this long for a setting that groups store, and then leaves it out: monitoring
 /// must work while a group has no leader.
 const PATTERN_WAIT_MAX: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ fn settings(session: &Session) -> BTreeMap<String, String> {
 }
 
 /// The settings that [`assign`] can change.
-fn changeable(values: &Values) -> [(&'static str, String); 7] {
+pub(in crate::server) fn changeable(values: &Values) -> [(&'static str, String); 7] {
     let percentiles: Vec<String> = values.percentiles.iter().map(f64::to_string).collect();
     [
         ("latency-monitor-threshold", values.latency_threshold_ms.to_string()),
@@ -193,17 +193,24 @@ fn check(session: &Session, pairs: &[Bytes]) -> Result<(), Reply> {
 /// Applies pairs that have passed [`check`], in one step.
 fn apply(session: &Session, pairs: &[Bytes]) -> Reply {
     let shared = &session.shared;
-    let entries_max = shared.settings.change(|values| {
+    shared.settings.change(|values| {
         for pair in pairs.chunks(2) {
             let assigned = assign(session, values, &lower(&pair[0]), &pair[1]);
             debug_assert!(assigned.is_ok(), "whether a value is valid depends on no other");
         }
+    });
+    follow_settings(shared);
+    Reply::Ok
+}
+
+/// Lets the rest of the server follow a change of its settings.
+pub(in crate::server) fn follow_settings(shared: &Arc<Shared>) {
+    let entries_max = shared.settings.read(|values| {
         shared.stats.track_latency(values.latency_tracking);
         values.slowlog_entries_max
     });
     shared.slow.lock().entries.truncate(entries_max);
     kill::watch_idle_clients(shared);
-    Reply::Ok
 }
 
 /// Sets one value. False if the setting is not among `values`; the error says what is wrong.
@@ -213,7 +220,7 @@ fn assign(session: &Session, values: &mut Values, name: &str, text: &[u8]) -> Re
             values.latency_threshold_ms = number(text, 0..=i64::MAX)? as u64;
         }
         "latency-tracking" => values.latency_tracking = yes_or_no(text)?,
-        "latency-tracking-info-percentiles" => values.percentiles = percentiles(text)?,
+        "latency-tracking-info-percentiles" => values.percentiles = parse_percentiles(text)?,
         "maxclients" => {
             let wanted = number(text, 1..=i64::from(u32::MAX))? as usize;
             // The limit on open files was divided up for this many when the node started.
@@ -249,20 +256,6 @@ fn yes_or_no(text: &[u8]) -> Result<bool, String> {
         "no" => Ok(false),
         _ => Err("argument must be 'yes' or 'no'".to_owned()),
     }
-}
-
-fn percentiles(text: &[u8]) -> Result<Vec<f64>, String> {
-    const NAME: &str = "latency-tracking-info-percentiles";
-    let percentile = |word: &str| match word.parse::<f64>() {
-        Ok(percent) if (0.0..=100.0).contains(&percent) => Ok(percent),
-        Ok(_) => Err(format!("{NAME} parameters should sit between [0.0,100.0]")),
-        Err(_) => Err(format!("Invalid {NAME} parameters")),
-    };
-    let text = String::from_utf8_lossy(text);
-    if text.split_whitespace().count() > PERCENTILES_MAX {
-        return Err(format!("{NAME} takes {PERCENTILES_MAX} parameters at most"));
-    }
-    text.split_whitespace().map(percentile).collect()
 }
 
 fn refused(name: &[u8], why: &str) -> Reply {

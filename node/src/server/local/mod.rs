@@ -10,7 +10,7 @@ mod kill;
 mod latency;
 mod memory;
 pub(super) mod password;
-mod process;
+pub(super) mod process;
 mod pubsub;
 pub(super) mod regions;
 pub(super) mod replication;

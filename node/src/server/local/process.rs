@@ -4,19 +4,19 @@ use std::fs;
 
 /// Memory and CPU time; zero where the system does not report them.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Usage {
-    pub(super) resident_bytes: u64,
-    pub(super) resident_peak_bytes: u64,
-    pub(super) system_bytes: u64,
-    pub(super) user_seconds: f64,
-    pub(super) system_seconds: f64,
+pub(in crate::server) struct Usage {
+    pub(in crate::server) resident_bytes: u64,
+    pub(in crate::server) resident_peak_bytes: u64,
+    pub(in crate::server) system_bytes: u64,
+    pub(in crate::server) user_seconds: f64,
+    pub(in crate::server) system_seconds: f64,
 }
 
 /// Clock ticks per second in /proc: fixed in the kernel's interface.
 const TICKS: f64 = 100.0;
 
 impl Usage {
-    pub(super) fn now() -> Usage {
+    pub(in crate::server) fn now() -> Usage {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let (user_seconds, system_seconds) = cpu();
@@ -48,7 +48,7 @@ fn cpu() -> (f64, f64) {
 }
 
 /// The system's name and version.
-pub(super) fn os() -> String {
+pub(in crate::server) fn os() -> String {
     let read = |name: &str| {
         let path = format!("/proc/sys/kernel/{name}");
         fs::read_to_string(path).map(|text| text.trim().to_owned()).unwrap_or_default()
@@ -57,7 +57,7 @@ pub(super) fn os() -> String {
 }
 
 /// Formats a size like Redis' `*_human` fields.
-pub(super) fn human(bytes: u64) -> String {
+pub(in crate::server) fn human(bytes: u64) -> String {
     let value = bytes as f64;
     match bytes {
         0..1024 => format!("{bytes}B"),
