@@ -8,6 +8,7 @@
 //! Existing files are never overwritten. Private keys are readable only by their owner and are
 //! never printed.
 
+use crate::admin::state::{ClientFiles, StateFile, VARIABLE};
 use anyhow::{Context, bail};
 use clap::{Args, Subcommand, ValueEnum};
 use flotilla_net::tls::Tls;
@@ -49,6 +50,9 @@ enum Command {
     },
     /// Issue a certificate for one process.
     Issue(IssueArgs),
+    /// Issue an operator's own certificates for all clusters, with a state file that uses them.
+    /// `flotilla events` names each caller by its certificate.
+    Operator(OperatorArgs),
     /// Print the contents of a certificate. Exit code 1 if no process would accept it.
     Show {
         /// Certificate file in PEM format.
@@ -84,6 +88,25 @@ struct IssueArgs {
     days: u32,
 }
 
+#[derive(Debug, Args)]
+struct OperatorArgs {
+    /// Directory with ca.pem and ca.key.
+    #[arg(long)]
+    authority: PathBuf,
+    /// State file that lists the clusters, such as the clusters.json of `flotilla topology render`.
+    #[arg(long, value_name = "FILE")]
+    state: PathBuf,
+    /// Name of the operator.
+    #[arg(long)]
+    name: String,
+    /// New directory for the certificates and the operator's clusters.json.
+    #[arg(long)]
+    out: PathBuf,
+    /// Validity period in days.
+    #[arg(long, default_value_t = 365)]
+    days: u32,
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum RoleArg {
     Node,
@@ -110,6 +133,7 @@ pub fn run(args: CertArgs) -> anyhow::Result<ExitCode> {
     let (text, value, code) = match args.command {
         Command::Authority { out, name, days } => authority(&out, &name, days)?,
         Command::Issue(issue_args) => issue(issue_args)?,
+        Command::Operator(operator_args) => operator(operator_args)?,
         Command::Show { file } => show(&file)?,
     };
     if args.json {
@@ -150,6 +174,31 @@ fn issue(args: IssueArgs) -> anyhow::Result<Outcome> {
         "identity": uri, "cert": files.cert, "key": files.key, "ca": files.ca,
     });
     Ok((text, value, ExitCode::SUCCESS))
+}
+
+fn operator(args: OperatorArgs) -> anyhow::Result<Outcome> {
+    let (name, authority) = (checked_name(args.name)?, Authority::load(&args.authority)?);
+    let (mut state, file) = (StateFile::load(&args.state)?, args.out.join("clusters.json"));
+    if args.out.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        bail!("{} is not empty: pass a new directory", args.out.display());
+    }
+    for cluster in &mut state.clusters {
+        let identity = Identity { cluster: cluster.id, role: Role::Client, name: name.clone() };
+        let request = Request { identity, dns: Vec::new(), ips: Vec::new(), days: args.days };
+        let dir = args.out.join(format!("cluster-{}", cluster.id));
+        let issued = authority.issue_files(&request, &dir)?;
+        // While the CA is being replaced, the servers' certificates may be those of the other one.
+        if let Some(ClientFiles { ca, .. }) = &cluster.client {
+            std::fs::copy(ca, &issued.ca)
+                .with_context(|| format!("cannot copy {}", ca.display()))?;
+        }
+        let relative = |path: PathBuf| path.strip_prefix(&args.out).map(Path::to_owned);
+        let (ca, cert, key) = (relative(issued.ca)?, relative(issued.cert)?, relative(issued.key)?);
+        cluster.client = Some(ClientFiles { ca, cert, key });
+    }
+    state.save(&file).with_context(|| format!("cannot write {}", file.display()))?;
+    let text = format!("{} (pass it as --state, or set {VARIABLE} to it)", file.display());
+    Ok((text, json!({ "state": file }), ExitCode::SUCCESS))
 }
 
 /// Names become file names, metric labels and parts of URIs.

@@ -140,14 +140,19 @@ impl Answers {
 
     /// Tells who is silent; the exit code of a command that did what it could with the rest.
     pub fn code(&self, fine: bool) -> ExitCode {
-        for line in &self.silent {
-            eprintln!("flotilla: {line}");
-        }
-        match (self.silent.is_empty(), fine) {
-            (false, _) => ExitCode::from(exit::CANNOT_CONNECT),
-            (true, false) => ExitCode::from(exit::FAILED),
-            (true, true) => ExitCode::SUCCESS,
-        }
+        code_for(&self.silent, fine)
+    }
+}
+
+/// As [`Answers::code`], given a line for each process that is silent.
+pub fn code_for(silent: &[String], fine: bool) -> ExitCode {
+    for line in silent {
+        eprintln!("flotilla: {line}");
+    }
+    match (silent.is_empty(), fine) {
+        (false, _) => ExitCode::from(exit::CANNOT_CONNECT),
+        (true, false) => ExitCode::from(exit::FAILED),
+        (true, true) => ExitCode::SUCCESS,
     }
 }
 

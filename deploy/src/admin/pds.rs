@@ -5,7 +5,7 @@ use crate::admin::state::{ClusterState, StateFile};
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_net::tls::TlsFiles;
-use flotilla_procedures::clusters::{Clusters, Pds};
+use flotilla_procedures::clusters::{Clusters, Listed, Pds};
 use std::path::PathBuf;
 
 /// How to reach and authenticate to the PD of the cluster to change (for a link, the sender).
@@ -41,6 +41,42 @@ pub fn clusters(state: Option<&PathBuf>) -> anyhow::Result<Clusters> {
     let none = || Exit::usage("no PD specified: pass --state FILE or set FLOTILLA_STATE");
     let file = StateFile::load(&StateFile::chosen(state).ok_or_else(none)?)?;
     Ok(clusters_in(&file))
+}
+
+/// Arguments of commands that read from clusters with an operator's certificate.
+#[derive(Debug, Args)]
+pub struct Reader {
+    /// State file that lists PDs and certificates: a demo's, or one like
+    /// deploy/examples/clusters.json. Defaults to FLOTILLA_STATE.
+    #[arg(long, value_name = "FILE")]
+    pub state: Option<PathBuf>,
+    /// Show only this cluster, by name or id.
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<String>,
+}
+
+impl Reader {
+    /// The name and the PDs of each cluster that the state file has a certificate for.
+    pub fn all(&self) -> anyhow::Result<Vec<(String, Pds)>> {
+        let all = clusters(self.state.as_ref())?.listed;
+        let is_usable =
+            |one: &&Listed| one.client.is_some() || all.iter().all(|it| it.client.is_none());
+        all.iter().filter(is_usable).map(|one| Ok((one.name.clone(), one.to_pds()?))).collect()
+    }
+
+    /// The same for those that are to be shown.
+    pub fn shown(&self) -> anyhow::Result<Vec<(String, Pds)>> {
+        let Some(name) = &self.cluster else { return self.all() };
+        let all = clusters(self.state.as_ref())?;
+        let one = all.choose(Some(name), None)?;
+        Ok(vec![(one.name.clone(), one.to_pds()?)])
+    }
+
+    /// The name of the cluster that `--cluster` selects.
+    pub fn only(&self) -> anyhow::Result<Option<String>> {
+        let Some(name) = &self.cluster else { return Ok(None) };
+        Ok(Some(clusters(self.state.as_ref())?.choose(Some(name), None)?.name.clone()))
+    }
 }
 
 fn clusters_in(file: &StateFile) -> Clusters {

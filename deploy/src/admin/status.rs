@@ -218,12 +218,7 @@ pub fn cluster(
         writeln!(out, "  {line}")?;
     }
     for link in link_summary::outgoing(status) {
-        let unit = match link.backlog_shown().parse::<u64>() {
-            Ok(1) => " entry",
-            Ok(_) => " entries",
-            Err(_) => "",
-        };
-        let backlog = link.backlog_shown() + unit;
+        let backlog = link.backlog_in_words();
         writeln!(
             out,
             "  link to {}: {}, lag {} (last minute p50 {} p99 {}), backlog {backlog}, {}",

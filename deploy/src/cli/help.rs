@@ -10,7 +10,7 @@ use std::process::ExitCode;
 /// Each heading of `--help`, and its subcommands.
 pub(super) const GROUPS: [(&str, &[&str]); 6] = [
     ("Serving", &["node", "pd", "syncer", "witness"]),
-    ("Inspect", &["status", "lag", "operations", "verify", "census"]),
+    ("Inspect", &["status", "lag", "top", "events", "operations", "verify", "census", "report"]),
     (
         "Regions",
         &["recover", "link", "switchover", "failover", "failback", "cut-off", "definitions"],

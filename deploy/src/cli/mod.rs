@@ -9,7 +9,7 @@ use crate::admin::operations;
 use crate::admin::regions::home;
 use crate::admin::regions::{census, lag, link, verify};
 use crate::admin::{backup, export, restore};
-use crate::admin::{cert, member, namespace, status, topology, user};
+use crate::admin::{cert, events, member, namespace, report, status, top, topology, user};
 #[cfg(feature = "lab")]
 use crate::lab::{bench, chaos, fuzz, simulate};
 use crate::logging::{Kind, LogArgs};
@@ -70,6 +70,21 @@ pub enum Command {
     /// It shows the state, the current lag, p50 and p99 of the last minute, the backlog and the
     /// safe times. Exit code 0 means that all links are live.
     Lag(lag::LagArgs),
+    /// Show the hottest keys, clients, users and commands, and the slowest requests.
+    ///
+    /// In a terminal it refreshes every two seconds until Ctrl-C. Rates are estimated from samples.
+    /// Exit code 3 means that a cluster or a node did not answer.
+    Top(top::TopArgs),
+    /// List what has happened in all regions, and who has changed what.
+    ///
+    /// Each PD has the events of all regions, so one that answers is enough. Exit code 3 means that
+    /// a cluster did not answer, and its latest events may be missing.
+    Events(events::EventsArgs),
+    /// Write an archive with the status, events, settings, versions and metrics, for a bug report.
+    ///
+    /// It holds no password and no stored value, but names of users and addresses. Exit code 8
+    /// means that it lacks the parts that it lists.
+    Report(report::ReportArgs),
     /// Follow the remedies of `status` until all regions are healthy.
     ///
     /// It brings back clusters that were cut off, wiped, restored or fenced, and moves no home.
@@ -199,6 +214,9 @@ impl Command {
             Command::Witness(args) => witness::run(args),
             Command::Status(args) => status::run(args),
             Command::Lag(args) => lag::run(args),
+            Command::Top(args) => top::run(&args),
+            Command::Events(args) => events::run(&args),
+            Command::Report(args) => report::run(&args),
             Command::Recover(args) => crate::admin::regions::recover::run(&args),
             Command::Link(args) => link::run(args),
             Command::Member(args) => member::run(args),

@@ -76,6 +76,15 @@ impl LinkSummary {
         }
     }
 
+    /// The same with its unit, if it is a number.
+    pub fn backlog_in_words(&self) -> String {
+        match self.backlog_shown() {
+            shown if shown.parse::<u64>().is_err() => shown,
+            _ if self.backlog_entries == 1 => "1 entry".to_owned(),
+            shown => shown + " entries",
+        }
+    }
+
     /// The result of the anti-entropy check, for people.
     pub fn compared(&self) -> String {
         match (self.different_slots, self.undecided_slots, self.audit_age_seconds) {
@@ -194,9 +203,13 @@ mod tests {
             let lag = LinkLag { at_least, group: None, complete };
             let peer = &PeerCluster::default();
             let link = summarize("east", &PeerLink { peer, groups: vec![], lag }, 3);
-            format!("{}, {}", link.lag_shown(), link.backlog_shown())
+            format!("{}, {}", link.lag_shown(), link.backlog_in_words())
         };
-        assert_eq!(with(0.0, true), "0.0 ms, 0");
+        assert_eq!(with(0.0, true), "0.0 ms, 0 entries");
+        let (peer, mut link) =
+            (PeerCluster::default(), LinkStatus::new(GroupId(1), ClusterId(2), LinkState::Live));
+        link.backlog_entries = 1;
+        assert_eq!(summary(&peer, &[&link], 1).backlog_in_words(), "1 entry");
         assert_eq!(with(0.0, false), "unknown, unknown");
         assert_eq!(with(12.0, false), "at least 12.0 s, unknown");
     }
