@@ -1,16 +1,38 @@
-//! A home that stays alone because its link is at a bandwidth cap.
+//! Links that lag at a bandwidth cap, and the homes that stay alone because of that.
 
 use super::{Action, Regions};
-use crate::api::{ClusterStatus, Facts};
+use crate::api::{ClusterStatus, Facts, PeerLink};
 use std::collections::BTreeSet;
 
-/// One notice for each capped link and each namespace or set that is alone in this cluster.
+/// A link reaches its cap in any burst, which matters only once it lags by this much.
+const LAG_SECONDS_MIN: f64 = 2.0;
+
+fn mbit(bytes_per_second: u64) -> f64 {
+    (bytes_per_second as f64 * 8.0 / 1e5).round() / 10.0
+}
+
+/// One notice for each capped link and each namespace or set that is alone in this cluster. Without
+/// such a home, one for each capped link that lags.
 pub fn cap_notices(status: &ClusterStatus, facts: &Facts) -> BTreeSet<String> {
     if facts.reached_caps.is_empty() {
         return BTreeSet::new();
     }
     let regions = Regions::with(std::iter::once((status, facts.clone())));
-    regions.capped_homes(status).iter().map(|it| format!("the {}", it.text)).collect()
+    let homes = regions.capped_homes(status);
+    if !homes.is_empty() {
+        return homes.iter().map(|it| format!("the {}", it.text)).collect();
+    }
+    let lagging = status.map.peers.iter().filter_map(|peer| {
+        let cap = mbit(*facts.reached_caps.get(&peer.name)?);
+        (PeerLink::of(status, peer).lag.at_least >= LAG_SECONDS_MIN).then(|| {
+            format!(
+                "the link to `{}` lags at its bandwidth cap of {cap}mbit: if the lag does not fall, \
+                 raise the syncers' `bandwidth`, or write less",
+                peer.name
+            )
+        })
+    });
+    lagging.collect()
 }
 
 struct CappedHome {
@@ -52,7 +74,7 @@ impl Regions<'_> {
                     "home of `{name}` is alone, and the link to `{}` is at its bandwidth cap of \
                      {}mbit: {remedy}",
                     peer.name,
-                    (*bytes as f64 * 8.0 / 1e5).round() / 10.0
+                    mbit(*bytes)
                 );
                 Some(CappedHome { text, slows_writers })
             }));

@@ -154,6 +154,19 @@ fn the_status_names_a_slow_disk() {
 }
 
 #[test]
+fn the_status_names_the_cap_at_which_a_link_lags() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--set-syncer", "bandwidth=1mbit"]);
+    let mut redis = demo.redis("east", 0);
+    for key in 0..40 {
+        let value = String::from_iter((0..4096).map(|_| format!("{:x}", rand::random::<u128>())));
+        redis.call(&["SET", &key.to_string(), &value]);
+    }
+    demo.status_says("the link to `west` lags at its bandwidth cap of 1mbit");
+    demo.stop();
+}
+
+#[test]
 fn the_settings_of_config_set_are_keys_of_the_file() {
     let _machine = light();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
