@@ -59,7 +59,7 @@ fn status_names_the_cap_and_the_option_that_protects_the_home_again() {
     (0..50).for_each(|n| fill(&mut east, n..n + 1, VALUE_BYTES));
     let load = writers(&demo, Duration::from_millis(100));
     demo.ctl(&["heal"]);
-    let status = demo.status_says("bandwidth cap of 8mbit");
+    let status = demo.status_says("is at its bandwidth cap of 8mbit");
     assert!(status.contains(advice), "{status}");
     demo.does(&words(advice));
     demo.is_protected("east");
