@@ -316,7 +316,8 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
         if self.session.silence == Silence::Next {
             self.session.silence = Silence::This;
         }
-        let began = Instant::now();
+        let (began, deletion) =
+            (Instant::now(), local::acl::effective_deletion(self.session, &command));
         let reply = match is_admin {
             true => Box::pin(self.admin(&command)).await,
             false if local::acl::edits(&command) => {
@@ -325,7 +326,7 @@ impl<'s, S: AsyncRead + AsyncWrite + Unpin> Batch<'s, S> {
             false => Some(local::execute(self.session, &command)),
         };
         let Some(reply) = reply else { return };
-        self.audit(&command, &reply);
+        self.audit(deletion.as_ref().unwrap_or(&command), &reply);
         let reply = self.admit(reply, false);
         let now = Instant::now();
         self.session.shared.stats.answered(spec, &reply, now - self.started);

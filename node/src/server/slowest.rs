@@ -16,14 +16,16 @@ use std::time::{Duration, Instant};
 
 /// Faster requests are never picked.
 const SLOW_MIN_US: u64 = 10_000;
+/// The keys of a pipeline by which its groups are found.
+const KEYS_MAX: usize = 32;
 /// Requests that have run for this long are listed.
 const RUNNING_MIN: Duration = Duration::from_secs(1);
 
 /// A slow request whose waits are not known yet.
 pub(crate) struct Unexplained {
     pub(crate) request: SlowRequest,
-    /// Its first key; `None` if no group took part.
-    pub(crate) routed_by: Option<Option<Bytes>>,
+    /// Some keys of the commands that were answered with it. `None` stands for one without keys.
+    pub(crate) keys: Vec<Option<Bytes>>,
     pub(crate) writes: bool,
 }
 
@@ -77,11 +79,15 @@ impl Slowest {
         let what = (display_name(command), script_of(command));
         let mut request = describe((client, &client.state()), (what.0, what.1.as_ref()), took);
         request.key = command.first_key().map(|key| shown(key));
-        let key = || command.first_key().map(|key| Bytes::copy_from_slice(key));
-        let routed_by = (command.spec.place != Place::Connection).then(key);
+        let routed = commands.iter().filter(|it| it.spec.place != Place::Connection);
+        let keys = routed
+            .step_by(commands.len().div_ceil(KEYS_MAX))
+            .flat_map(|it| it.keys().map(Some).chain(it.first_key().is_none().then_some(None)));
+        let keys =
+            keys.take(KEYS_MAX).map(|key| key.map(|it| Bytes::copy_from_slice(it))).collect();
         let mut slowest = self.request.lock();
         if self.micros.fetch_max(request.micros, Relaxed) < request.micros {
-            *slowest = Some(Unexplained { request, routed_by, writes: command.spec.is_write() });
+            *slowest = Some(Unexplained { request, keys, writes: command.spec.is_write() });
         }
     }
 

@@ -125,9 +125,11 @@ impl Track {
         if event.id > 0 && self.events.iter().any(|known| event.is_copy_of(known)) {
             return;
         }
-        let mut alike = self.events.iter().enumerate().filter(|(_, it)| it.kind == event.kind);
-        if let Some((oldest, _)) = alike.next().filter(|_| alike.count() + 1 >= event.kind.kept()) {
-            self.events.remove(oldest);
+        let alike = || self.events.iter().enumerate().filter(|(_, it)| it.kind == event.kind);
+        if alike().count() >= event.kind.kept()
+            && let Some((at, _)) = alike().nth(Event::evicted(alike().map(|(_, it)| it)))
+        {
+            self.events.remove(at);
         }
         self.events.push_back(event);
     }

@@ -95,11 +95,13 @@ fn cluster(top: &Top, window: u64) -> String {
     .concat()
 }
 
-/// All clusters of which a node has answered, the busiest first.
+/// All clusters of which a node has answered, the slow ones first, and then the busiest.
 pub(super) fn of(all: &[Top], window: u64) -> String {
     let mut all = Vec::from_iter(all.iter().filter(|top| !top.nodes.is_empty()));
     let rate = |top: &Top| top.nodes.iter().map(|node| node.per_second).sum::<f64>();
-    all.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
+    let is_slow =
+        |top: &Top| !top.running.is_empty() || top.nodes.iter().any(|it| it.vitals.slow.is_some());
+    all.sort_by(|a, b| is_slow(b).cmp(&is_slow(a)).then(rate(b).total_cmp(&rate(a))));
     all.into_iter().map(|top| cluster(top, window)).collect()
 }
 
@@ -116,4 +118,19 @@ pub(super) fn screen(text: &str) -> String {
         (shown, left) = (shown + line + "\n", rest);
     }
     shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_cluster_precedes_a_busier_one() {
+        let top = |cluster: &str, per_second, running| {
+            let nodes = vec![Node { name: "n".into(), per_second, vitals: Default::default() }];
+            Top { cluster: cluster.to_owned(), nodes, running, ..Top::default() }
+        };
+        let all = [top("west", 90.0, vec![]), top("east", -0.0, vec![SlowRequest::default()])];
+        assert!(of(&all, 10).starts_with("cluster east: 0.0 commands"));
+    }
 }

@@ -17,14 +17,6 @@ fn top_says(demo: &Demo, cluster: &str, what: &str, is_so: impl Fn(&Json) -> boo
     })
 }
 
-/// Repeats a command, whatever its replies are.
-fn repeat(address: &str, command: &'static [&'static str]) -> Load {
-    Load::start([address.to_owned()], move |address, rounds: Rounds| {
-        let mut redis = Redis::new(&address);
-        rounds.for_each(|_| drop(redis.try_call(command)));
-    })
-}
-
 #[test]
 fn a_hot_key_is_named_with_its_client_and_also_at_the_home() {
     let _machine = busy();
@@ -111,9 +103,16 @@ fn a_long_script_is_named_with_its_client_and_explains_the_writes_behind_it() {
 #[test]
 fn the_status_names_a_starved_node_in_a_note_that_passes() {
     let _machine = busy();
-    let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
-    let (pid, address) = (demo.pid("east-n1"), demo.address("east", 0, "resp"));
-    let load = repeat(&address, &["INCR", "n"]);
+    let demo = Demo::start(&["--datacenters", "east", "--partitions", "3"]);
+    demo.wait_for_preferred_leaders();
+    // The client's node leads the group of the first key, and the starved one that of the second.
+    let mut keys = (0..).map(|n| n.to_string());
+    let [near, far] =
+        [0, 1].map(|node| keys.find(|key| demo.leader_of("east", key) == node).unwrap());
+    let (pid, address) = (demo.pid("east-n2"), demo.address("east", 0, "resp"));
+    let load = Load::start([Redis::new(&address)], move |mut redis, rounds: Rounds| {
+        rounds.for_each(|_| drop(redis.try_call(&["MSET", &near, "1", &far, "1"])));
+    });
     let starve = |(), rounds: Rounds| {
         for _ in rounds {
             for (name, ms) in [("-STOP", 200), ("-CONT", 10)] {
@@ -126,7 +125,7 @@ fn the_status_names_a_starved_node_in_a_note_that_passes() {
         eventually("the status is healthy, and notes the CPU", || {
             let output = demo.tool(&["status"]);
             let text = output_text(&output);
-            ensure(output.status.success() && text.contains("waiting for CPU on `east-n1`"), text)
+            ensure(output.status.success() && text.contains("waiting for CPU on `east-n2`"), text)
         });
     });
     load.stop();
@@ -139,7 +138,9 @@ fn the_status_names_a_starved_node_in_a_note_that_passes() {
 fn the_status_names_a_slow_disk() {
     let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--nodes", "1"]);
-    let load = repeat(&demo.address("east", 0, "resp"), &["INCR", "n"]);
+    let load = Load::start([demo.redis("east", 0)], |mut redis, rounds: Rounds| {
+        rounds.for_each(|_| _ = send(&mut redis, "INCR n"));
+    });
     let strace = format!(
         "-f -qq -o /dev/null -p {} --trace=pwrite64,fdatasync \
          --inject=pwrite64,fdatasync:delay_enter=200000",

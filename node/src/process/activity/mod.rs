@@ -1,8 +1,8 @@
 //! Finds out what the node is busy with, and why its commands are slow.
 //!
 //! Once a second, the slowest request is explained: its time is divided among the recent waits of
-//! this node and of its group's leader. That is an estimate. It covers only the group of the first
-//! key, and compares the clocks of two nodes.
+//! this node and of its groups' leaders. That is an estimate. It covers only some groups of a long
+//! pipeline, and compares the clocks of two nodes.
 
 mod latency;
 mod probe;
@@ -13,6 +13,7 @@ pub(super) use service::ActivityService;
 use crate::router::{RoutingTable, Target, group_of};
 use crate::server::observer::{Observer, Totals};
 use crate::server::slowest::Unexplained;
+use bytes::Bytes;
 use flotilla_base::ticks::next_tick;
 use flotilla_base::waits::divide;
 use flotilla_net::transport::{Class, kinds};
@@ -23,9 +24,10 @@ use flotilla_topology::api::{
 };
 use flotilla_topology::ids::{GroupId, Role};
 use flotilla_topology::slot::Slot;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use probe::Probe;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,6 +36,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const SLOWEST_AGE_MAX: Duration = Duration::from_secs(15 * 60);
 /// How long a leader may take to report its waits.
 const WAITS_DEADLINE: Duration = Duration::from_millis(900);
+/// The groups whose leaders are asked about one request.
+const GROUPS_MAX: usize = 8;
 /// A request that runs for this long is logged with its client.
 const LOGGED_MICROS_MIN: u64 = 5_000_000;
 
@@ -142,23 +146,29 @@ impl Activity {
     }
 
     async fn explain(&self, slow: Unexplained) -> SlowRequest {
-        let Unexplained { mut request, routed_by, writes } = slow;
+        let Unexplained { mut request, keys, writes } = slow;
         let (from, own) = (request.at_ms * 1000, &self.routes.node);
         let (to, alerts) = (from + request.micros, latency::is_suspect(request.micros));
         if alerts {
             self.probe.alert();
         }
         let mut spans = Vec::from_iter(self.probe.spans().into_iter().map(|it| (own.clone(), it)));
-        if let (Some(map), Some(key)) = (self.routes.map(), routed_by)
+        if let Some(map) = self.routes.map().filter(|_| !keys.is_empty())
             && let Some(namespace) = map.namespace_named(&request.namespace).map(|it| it.id)
         {
-            let slot = key.map_or(Slot(0), |key| map.routing(namespace).slot(&key));
+            let slot = |key: &Option<Bytes>| {
+                key.as_ref().map_or(Slot(0), |key| map.routing(namespace).slot(key))
+            };
+            let mut groups =
+                BTreeSet::from_iter(keys.iter().flat_map(|it| group_of(&map, namespace, slot(it))));
             if writes && map.home_of(namespace).is_some_and(|it| it.home.cluster != map.cluster) {
                 spans.push((own.clone(), WaitSpan { cause: Cause::Region, from, to }));
-            } else if let Ok(group) = group_of(&map, namespace, slot)
-                && let Some((leader, theirs)) =
-                    self.ask_leader(&map, WaitsRequest { group, alerts }).await
-            {
+                groups.clear();
+            }
+            let asked = groups
+                .into_iter()
+                .map(|group| self.ask_leader(&map, WaitsRequest { group, alerts }));
+            for (leader, theirs) in join_all(asked.take(GROUPS_MAX)).await.into_iter().flatten() {
                 let theirs = theirs.into_iter().filter(|it| writes || it.cause == Cause::Cpu);
                 spans.extend(theirs.map(|span| (leader.clone(), span)));
             }
