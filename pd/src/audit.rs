@@ -80,7 +80,11 @@ fn action(call: &Call, map: &ClusterMap) -> Option<String> {
             }
         }
         DiscardCutOff { name, .. } => format!("Rewind namespace `{name}` at the next rejoin"),
-        Link { peer, op, .. } => link_action(peer, op),
+        Link { peer, op, .. } => {
+            let by_id = map.peers.iter().find(|it| it.id.to_string() == *peer);
+            let known = map.peers.iter().find(|it| it.name == *peer).or(by_id);
+            link_action(known.map_or(peer, |it| &it.name), op)
+        }
         PeerLive { peer } => format!("Count peer `{}` as live", cluster_name(map, *peer)),
         Schedule { request, .. } => schedule_action(request),
         ReplaceNode { name, .. } => format!("Replace node `{name}`"),

@@ -182,6 +182,15 @@ fn operator(args: OperatorArgs) -> anyhow::Result<Outcome> {
     if args.out.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         bail!("{} is not empty: pass a new directory", args.out.display());
     }
+    for ClientFiles { ca, .. } in state.clusters.iter().filter_map(|it| it.client.as_ref()) {
+        let trusted = CertificateDer::pem_file_iter(ca);
+        let mut trusted =
+            trusted.with_context(|| format!("cannot read {}", ca.display()))?.flatten();
+        let own = CertificateDer::from_pem_slice(authority.cert_pem().as_bytes())?;
+        if !trusted.any(|it| it == own) {
+            bail!("{} is not the CA that {} trusts", args.authority.display(), ca.display());
+        }
+    }
     for cluster in &mut state.clusters {
         let identity = Identity { cluster: cluster.id, role: Role::Client, name: name.clone() };
         let request = Request { identity, dns: Vec::new(), ips: Vec::new(), days: args.days };

@@ -13,7 +13,7 @@ use flotilla_procedures::clusters::Pds;
 use flotilla_topology::api::{ClusterEvent, Event, EventKind, EventsRequest};
 use futures::future::join_all;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 
 /// What `flotilla events` takes.
@@ -106,6 +106,10 @@ fn merged(all: impl Iterator<Item = ClusterEvent>) -> Vec<ClusterEvent> {
             unique.push(ClusterEvent { cluster, event });
         }
     }
+    // A PD of an earlier release keeps only the time and the text of its copy.
+    let summary = |it: &ClusterEvent| (it.cluster.clone(), it.event.at, it.event.text.clone());
+    let lasting = BTreeSet::from_iter(unique.iter().filter(|it| it.event.id > 0).map(summary));
+    unique.retain(|it| it.event.id > 0 || !lasting.contains(&summary(it)));
     unique.sort_by_key(|it| it.event.order());
     unique
 }
@@ -124,7 +128,7 @@ fn sentence(event: &Event) -> String {
 
 /// Runs `flotilla events`.
 pub fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
-    let (clusters, only) = (args.place.all()?, args.place.only()?);
+    let (clusters, only) = (args.place.all()?, args.place.selected()?.map(|one| one.name));
     let mut timeline = serve::block_on(Timeline::read(&clusters, args.since))?;
     timeline.events.retain(|ClusterEvent { cluster, event }| {
         only.as_ref().is_none_or(|only| only == cluster)
@@ -141,4 +145,23 @@ pub fn run(args: &EventsArgs) -> anyhow::Result<ExitCode> {
         false => print!("{}", timeline.text()),
     }
     Ok(super::find::code_for(&timeline.silent, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_topology::api::{EventCaller, EventLevel};
+
+    #[test]
+    fn an_event_is_listed_once_whichever_clocks_and_releases_have_copied_it() {
+        let own =
+            Event::of_call(EventKind::Operator, 7_001, "Drop.".into(), EventCaller::default());
+        let (mut skewed, stripped) = (own.clone(), Event::new(7, EventLevel::Info, "Drop.".into()));
+        skewed.at += 60;
+        let of_east = |event| ClusterEvent { cluster: "east".to_owned(), event };
+        assert_eq!(
+            merged([own.clone(), skewed, stripped].into_iter().map(of_east)),
+            [of_east(own)]
+        );
+    }
 }

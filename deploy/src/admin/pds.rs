@@ -66,16 +66,16 @@ impl Reader {
 
     /// The same for those that are to be shown.
     pub fn shown(&self) -> anyhow::Result<Vec<(String, Pds)>> {
-        let Some(name) = &self.cluster else { return self.all() };
-        let all = clusters(self.state.as_ref())?;
-        let one = all.choose(Some(name), None)?;
-        Ok(vec![(one.name.clone(), one.to_pds()?)])
+        self.selected()?
+            .map_or_else(|| self.all(), |one| Ok(vec![(one.name.clone(), one.to_pds()?)]))
     }
 
-    /// The name of the cluster that `--cluster` selects.
-    pub fn only(&self) -> anyhow::Result<Option<String>> {
+    /// The cluster that `--cluster` selects.
+    pub fn selected(&self) -> anyhow::Result<Option<Listed>> {
         let Some(name) = &self.cluster else { return Ok(None) };
-        Ok(Some(clusters(self.state.as_ref())?.choose(Some(name), None)?.name.clone()))
+        let all = clusters(self.state.as_ref())?;
+        let id = all.find(name)?;
+        Ok(all.listed.into_iter().find(|one| one.id == id))
     }
 }
 

@@ -105,7 +105,12 @@ impl Shared {
                 code => (CallResult::Refused, shown(code.unwrap_or_default())),
             },
             _ => {
-                caller.detail = detail;
+                caller.detail = match reply {
+                    Reply::Int(count) if matches!(command.spec.id, Id::Acl | Id::Client) => {
+                        format!("({count} affected) {detail}")
+                    }
+                    _ => detail,
+                };
                 (CallResult::Done, String::new())
             }
         };
@@ -121,14 +126,17 @@ fn describe(name: &str, command: &Command, reply: &Reply) -> Option<(bool, Strin
     };
     let args = &command.args;
     Some(match name {
+        // If the name was left out, a rule has taken its place.
+        "acl|setuser" if args[2].first().is_some_and(|it| b"><#!".contains(it)) => {
+            (false, "(redacted)".to_owned())
+        }
         "acl|setuser" => (false, words(args, 2, 1)),
+        "acl|deluser" => (false, words(args, 2, usize::MAX)),
         "acl|log" if args.get(2).is_some_and(|it| it.eq_ignore_ascii_case(b"reset")) => {
             (false, "RESET".to_owned())
         }
-        "acl|deluser" | "config|set" | "config|resetstat" | "slowlog|reset" | "latency|reset"
-        | "client|kill" | "client|pause" | "client|unpause" => {
-            (false, words(&logged_args(command), 2, usize::MAX))
-        }
+        "config|set" | "config|resetstat" | "slowlog|reset" | "latency|reset" | "client|kill"
+        | "client|pause" | "client|unpause" => (false, words(&logged_args(command), 2, usize::MAX)),
         "script|flush" | "flushall" => (false, String::new()),
         "flushdb" | "script|kill" | "function|kill" | "function|flush" | "function|restore" => {
             (true, String::new())

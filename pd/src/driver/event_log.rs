@@ -1,7 +1,7 @@
 //! The events that PD keeps in its store: all but changes of state. No I/O.
 //!
 //! The event of a call is stored in the transaction of its change, so neither exists without the
-//! other. Each kind is a ring of records `event/KIND/SLOT`, which the state ignores. Below format
+//! other. Each kind has a fixed number of records `event/KIND/SLOT`, which the state ignores. Below format
 //! level 6 the events are only in the history.
 
 use crate::state::Answer;
@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, VecDeque};
 #[derive(Serialize, Deserialize)]
 struct Stored {
     /// Counts the events of its kind.
-    number: usize,
+    number: u64,
+    slot: usize,
     event: Event,
 }
 
@@ -51,12 +52,15 @@ impl EventLog {
             return false;
         }
         let number = ring.back().map_or(0, |last| last.number + 1);
-        let stored = Stored { number, event: event.clone() };
-        let key = format!("{EVENT_PREFIX}{}/{:04}", event.kind.word(), number % event.kind.kept());
+        let evicted = match ring.len() >= event.kind.kept() {
+            true => ring.remove(Event::evicted(ring.iter().map(|it| &it.event))),
+            false => None,
+        };
+        let unused = || ring.iter().map(|it| it.slot + 1).max().unwrap_or(0);
+        let slot = evicted.map_or_else(unused, |evicted| evicted.slot);
+        let stored = Stored { number, slot, event: event.clone() };
+        let key = format!("{EVENT_PREFIX}{}/{slot:04}", event.kind.word());
         self.unsaved.insert(key, super::encode(&stored).into());
-        if ring.len() >= event.kind.kept() {
-            ring.pop_front();
-        }
         ring.push_back(stored);
         true
     }
@@ -93,6 +97,18 @@ mod tests {
 
     fn call(kind: EventKind, number: u64) -> Event {
         Event::of_call(kind, number, format!("Call {number}."), EventCaller::default())
+    }
+
+    #[test]
+    fn a_repeated_call_evicts_only_itself() {
+        let (mut log, kept) = (EventLog::default(), EventKind::Client.kept());
+        for number in 0..kept as u64 + 50 {
+            let mut event = call(EventKind::Client, number).ended(CallResult::Refused, "");
+            event.text.retain(|it| number < 2 || !it.is_ascii_digit());
+            log.add(&event);
+        }
+        assert_eq!(Vec::from_iter(log.events().take(3).map(|event| event.id)), [0, 1, 52]);
+        assert_eq!(log.take_changes(usize::MAX).len(), kept);
     }
 
     #[test]

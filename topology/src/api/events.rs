@@ -1,6 +1,7 @@
 //! The timeline of a cluster: changes of its state, takeovers, and who has changed what.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// Longer texts are cut off.
 const TEXT_CHARS_MAX: usize = 400;
@@ -209,6 +210,19 @@ impl Event {
                 EventKind::State => (self.at, &self.text) == (other.at, &other.text),
                 _ => (&self.text, &self.caller) == (&other.text, &other.caller),
             }
+    }
+
+    /// Of events of one kind, oldest first, the one that makes room for another. That is the oldest,
+    /// or the oldest of a call that has filled a tenth of them: a client may repeat one without end.
+    pub fn evicted<'e>(all: impl Iterator<Item = &'e Event>) -> usize {
+        let (mut calls, mut total) = (BTreeMap::<_, (usize, usize)>::new(), 0);
+        for (at, event) in all.enumerate() {
+            if let Some(result) = event.result {
+                calls.entry((&event.text, result.word())).or_insert((0, at)).0 += 1;
+            }
+            total = at;
+        }
+        calls.into_values().max().filter(|(count, _)| count * 10 > total).map_or(0, |(_, at)| at)
     }
 
     /// Whether it only repeats the operator's call just before it.

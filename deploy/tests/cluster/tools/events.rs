@@ -113,7 +113,7 @@ fn every_administrative_call_leaves_a_lasting_record_of_its_caller() {
         ),
         ("namespace snapshot jobs", "Take Raft snapshots."),
         ("namespace drop jobs --yes", "Drop namespace `jobs`."),
-        ("link pause west", "Pause the link to `west`."),
+        ("link pause 2", "Pause the link to `west`."),
         ("link resume west", "Resume the link to `west`."),
         (&*format!("user set ada on >{PASSWORD} ~* +@all"), "Set users."),
     ] {
@@ -141,14 +141,15 @@ fn every_administrative_call_leaves_a_lasting_record_of_its_caller() {
     let mut wanted = vec!["`FUNCTION LOAD` in namespace `3`. lib".to_owned()];
     for (command, text) in [
         (&*format!("ACL SETUSER bob on >{PASSWORD}"), "`ACL SETUSER`. bob"),
-        ("ACL DELUSER bob", "`ACL DELUSER`. bob"),
+        (&*format!("ACL DELUSER {}bob", "nobody ".repeat(99)), "`ACL DELUSER`. (1 affected) bob"),
+        (&*format!("ACL SETUSER >{PASSWORD} off"), "`ACL SETUSER`. (redacted)"),
         ("ACL LOG RESET", "`ACL LOG`. RESET"),
         ("CONFIG SET timeout 900", "`CONFIG SET`. timeout 900"),
         (&*format!("CONFIG SET masterpassword {PASSWORD}"), "`CONFIG SET`. ERR"),
         ("CONFIG RESETSTAT", "`CONFIG RESETSTAT`."),
         ("SLOWLOG RESET", "`SLOWLOG RESET`."),
         ("LATENCY RESET", "`LATENCY RESET`."),
-        ("CLIENT KILL ID 999999", "`CLIENT KILL`. ID 999999"),
+        ("CLIENT KILL ID 999999", "`CLIENT KILL`. (0 affected) ID 999999"),
         ("CLIENT PAUSE 1 WRITE", "`CLIENT PAUSE`. 1 WRITE"),
         ("CLIENT UNPAUSE", "`CLIENT UNPAUSE`."),
         ("SCRIPT FLUSH", "`SCRIPT FLUSH`."),
@@ -179,7 +180,10 @@ fn every_administrative_call_leaves_a_lasting_record_of_its_caller() {
         )
     };
     eventually("each command has its event", has_all);
-    assert!(demo.log("east-n1").contains("action=\"`ACL DELUSER`.\" detail=\"bob\" by=\"ada\""));
+    assert!(
+        demo.log("east-n1")
+            .contains("action=\"`ACL DELUSER`.\" detail=\"(1 affected) bob\" by=\"ada\"")
+    );
 
     let east = demo.cluster("east");
     let open = eventually("the dashboard lists the commands", || {
@@ -301,5 +305,12 @@ fn an_operator_gets_certificates_of_their_own_for_every_cluster() {
         let tls = Tls::load(&TlsFiles { ca: file("ca"), cert: file("cert"), key: file("key") });
         let wanted = format!("flotilla://{}/client/ada", cluster["id"]);
         assert_eq!(tls.unwrap().identity().to_string(), wanted);
+    }
+    succeeds(&["cert", "authority", "--out", &path("other")]);
+    for (authority, code) in [("other", 2), ("ca", 0)] {
+        let [authority, state, out] = [authority, "ada/clusters.json", "bob"].map(path);
+        let issue =
+            format!("cert operator --authority {authority} --state {state} --name bob --out {out}");
+        assert_eq!(flotilla(&words(&issue)).status.code(), Some(code));
     }
 }

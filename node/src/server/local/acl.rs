@@ -25,6 +25,20 @@ pub(in crate::server) fn edits(command: &Command) -> bool {
             .is_ok_and(|sub| matches!(sub.name(), "setuser" | "deluser"))
 }
 
+/// For `ACL DELUSER`, the same command with only the users that exist.
+pub(in crate::server) fn effective_deletion(
+    session: &Session,
+    command: &Command,
+) -> Option<Command> {
+    if super::display_name(command) != "acl|deluser" {
+        return None;
+    }
+    let (accounts, (words, names)) = (session.shared.users.accounts(), command.args.split_at(2));
+    let existing = accounts.iter().filter(|it| names.iter().any(|name| name == it.name.as_bytes()));
+    let existing = existing.map(|account| Bytes::from(account.name.to_string()));
+    Some(Command { spec: command.spec, args: words.iter().cloned().chain(existing).collect() })
+}
+
 /// Executes a command for which [`edits`] holds.
 pub(in crate::server) async fn edit(session: &mut Session, command: &Command) -> Reply {
     let args = &command.args;
