@@ -4,15 +4,16 @@
 use crate::clock;
 use flotilla_topology::api::{Cause, WaitSpan};
 use parking_lot::Mutex;
+use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
 /// Shorter waits are ordinary.
 pub const WAIT_MIN: Duration = Duration::from_millis(5);
-/// With this many spans, a new one replaces the shortest.
-const SPANS_MAX: usize = 128;
-/// A span that has ended this long ago is forgotten.
+/// At this many spans, the shorter half goes at once: on a slow disk, each commit adds one.
+const SPANS_MAX: usize = 192;
+/// A span that has ended this long ago goes too, whatever its length.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Younger spans are replaced last: the requests of the last second are still to be explained.
+/// Younger spans go last: the requests of the last second are still to be explained.
 const RECENT: Duration = Duration::from_secs(2);
 
 /// The recent waits of a group, a log or a node.
@@ -35,11 +36,11 @@ impl Waits {
         if let Some(last) = last.filter(|last| from <= last.2) {
             return *last = (cause, last.1.min(from), last.2.max(to));
         }
-        spans.retain(|span| span.2 + AGE_MAX > to);
         if spans.len() >= SPANS_MAX {
-            let worth = |at: &usize| (spans[*at].2 + RECENT > to, spans[*at].2 - spans[*at].1);
-            let least = (0..spans.len()).min_by_key(worth).unwrap_or(0);
-            spans.remove(least);
+            spans.retain(|span| span.2 + AGE_MAX > to);
+            spans.sort_by_cached_key(|span| Reverse((span.2 + RECENT > to, span.2 - span.1)));
+            spans.truncate(SPANS_MAX / 2);
+            spans.sort_unstable_by_key(|span| span.2);
         }
         spans.push((cause, from, to));
     }
@@ -109,9 +110,10 @@ mod tests {
         for (from, ms) in [(0, 600), (500, 400), (1_000, 1)] {
             record(Cause::Script, from, ms);
         }
-        (100..300).for_each(|n| record(Cause::Commit, n * 100, 10));
-        assert_eq!((scripts(), waits.spans().len()), (vec![900], SPANS_MAX));
-        record(Cause::Commit, 40_000, 10);
+        (20..600).for_each(|n| record(Cause::Commit, n * 50, 10));
+        assert_eq!(scripts(), [900]);
+        assert!(waits.spans().len() <= SPANS_MAX);
+        (600..900).for_each(|n| record(Cause::Commit, n * 50, 10));
         assert!(scripts().is_empty());
     }
 }
