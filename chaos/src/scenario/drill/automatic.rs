@@ -152,6 +152,6 @@ impl Drill<'_> {
         if let Some(loss) = self.history.borrow_mut().losses.last_mut() {
             loss.until = self.now();
         }
-        Ok(())
+        super::eventually(async || self.lists_takeover().await).await
     }
 }

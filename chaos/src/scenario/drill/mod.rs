@@ -14,7 +14,8 @@
 //! * `success_is_whole`: when an undisturbed command exits with 0, its target has the preloaded
 //!   keys and accepts writes in the moved namespaces. After `recover`, every region has the keys.
 //! * `advice_works`: at most 12 remedies, none with `--force`, reach a healthy state within 120 s.
-//!   Then `verify` finds the regions equal, and each namespace has one writer.
+//!   Then `verify` finds the regions equal, and each namespace has one writer. `top` and `report`
+//!   reach every process, and `events` lists an automatic takeover.
 //! * `equals_model`, once the cut-off files are applied: see `equals_model`.
 //! * `forwarding_is_exact`, for the clients on the forwarding ports: see `forwarding`.
 //! * `connection_order`, with `--wait-regions 1`: see `pipelines`.
@@ -34,6 +35,7 @@ mod equals_model;
 mod faults;
 mod forwarding;
 mod incidents;
+mod inquiry;
 mod mixed;
 mod names;
 mod pipelines;
@@ -135,6 +137,7 @@ impl<'a> Drill<'a> {
             }
             self.check(ADVICE_WORKS, self.must_run("verify").await);
             self.check(ADVICE_WORKS, self.check_data().await);
+            self.check(ADVICE_WORKS, Box::pin(self.all_answer_inquiries()).await);
             if self.plan.has_repairs() {
                 Box::pin(self.check_repairs()).await;
             }
