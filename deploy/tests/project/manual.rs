@@ -1,4 +1,5 @@
-//! The manual lists exactly the metrics of the code, and its links resolve.
+//! The manual lists exactly the metrics of the code, its links resolve, and its code blocks are
+//! safe to paste.
 
 use crate::sources;
 use proc_macro2::{TokenStream, TokenTree};
@@ -80,6 +81,53 @@ fn links_in_messages_comments_and_deployment_files_resolve() {
         }
     }
     assert!(checked > 0, "no link was found");
+}
+
+/// Whether a command only shows what it would do.
+fn is_preview(command: &str) -> bool {
+    let needs_yes = [
+        "node repair",
+        "member force-recover",
+        "namespace split",
+        "namespace drop",
+        "namespace end-loading",
+    ];
+    let has = |word: &str| command.split(' ').any(|it| it == word);
+    has("--dry-run")
+        || has("DRYRUN")
+        || !has("--yes") && needs_yes.iter().any(|it| command.contains(&format!("flotilla {it}")))
+}
+
+/// The commands of a page that a reader would run by pasting the block of a preview: those after
+/// it, and those before it that accept a loss.
+fn pasted_with_previews(page: &str) -> Vec<String> {
+    let (page, mut found) = (page.replace("\\\n", ""), Vec::new());
+    for block in page.split("```").skip(1).step_by(2) {
+        let lines = block.lines().skip(1).map(|line| line.split(" #").next().unwrap().trim());
+        let commands = lines.filter_map(|line| match block.starts_with("sh\n") {
+            true => Some(line).filter(|line| !line.is_empty() && !line.starts_with('#')),
+            false => line.strip_prefix("$ "),
+        });
+        let commands = Vec::from_iter(commands);
+        let Some(first) = commands.iter().position(|it| is_preview(it)) else { continue };
+        for (at, command) in commands.into_iter().enumerate().filter(|(_, it)| !is_preview(it)) {
+            if at > first || command.contains("--yes") || command.contains("--force") {
+                found.push(command.to_owned());
+            }
+        }
+    }
+    found
+}
+
+#[test]
+fn no_code_block_holds_both_a_preview_and_a_destructive_command() {
+    let drop = "flotilla namespace drop jobs";
+    let unsafe_page = format!("```sh\n{drop}  # not --yes\n{drop} --yes\n```");
+    assert_eq!(pasted_with_previews(&unsafe_page), [format!("{drop} --yes")]);
+    for page in files_below("docs").iter().filter(|page| page.ends_with(".md")) {
+        let found = pasted_with_previews(&sources::read(page));
+        assert!(found.is_empty(), "{page}: move {found:?} out of the block of the preview");
+    }
 }
 
 fn resolves(page: &Path, anchor: &str) -> bool {

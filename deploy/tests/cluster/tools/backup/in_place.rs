@@ -35,13 +35,12 @@ impl Shell {
         Command::new("env").args(self.arguments(demo, line)).output().unwrap()
     }
 
-    /// Runs the first block of commands under a heading. The time in it is that of the last bulk
+    /// Runs the commands under a heading. The time in them is that of the last bulk
     /// delete that an earlier command has listed.
     pub fn follow_manual(&self, demo: &Demo, heading: &str) {
-        let section = MANUAL.split_once(heading).unwrap().1;
-        let block = section.split("```").nth(1).unwrap().replace("\\\n    ", "");
-        let mut time = String::new();
-        for line in block.lines().skip(1) {
+        let section = MANUAL.split_once(heading).unwrap().1.split("\n## ").next().unwrap();
+        let (section, mut time) = (section.replace("\\\n    ", ""), String::new());
+        for line in section.split("```").skip(1).step_by(2).flat_map(|it| it.lines().skip(1)) {
             let output = self.run(demo, &line.replace("2026-03-01T14:04:59.310Z", &time));
             let text = output_text(&output);
             println!("$ {line}\n{text}");
