@@ -85,7 +85,7 @@ impl Settings {
 #[non_exhaustive]
 pub struct Options {
     /// Whether `SCAN`, `KEYS` and `DBSIZE` on the cluster port answer for the node's shard or for
-    /// all keys, and [how followers are listed](../operate/upgrading.md#the-cluster-port). Set it
+    /// all keys, and [how followers are listed](../operate/upgrading-older.md#the-cluster-port). Set it
     /// alike on all nodes. Default: `"shard"`; `"all"` after an upgrade from format level 1.
     ///
     /// Format level 1 is that of release 0.1.0, and only a direct upgrade from it counts.
