@@ -65,7 +65,7 @@ ROUNDS ?= 20
 # Limits for what is large on purpose, in MiB.
 LARGE = --data-max 32768 --log-max 16384 --memory-max 4096 $(if $(SEED),--seed $(SEED))
 
-.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-dependencies test-stock test-slow test-packaged test-install bench bench-packaged chaos hunt drill split join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile fmt lint lint-sources
+.PHONY: help setup setup-test sources rocksdb-prebuilt rocksdb-source build build-checked build-measure check quick package demo test test-units test-sources test-extra test-rustdoc test-dependencies test-stock test-slow test-packaged test-install bench bench-packaged chaos hunt drill split join failover drain steady disk-full power-cut flood outage overrun collect large simulate calibrate fuzz redis-py-suite instructions profile site fmt lint lint-sources
 
 help: ## lists the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -134,7 +134,7 @@ test-units:
 test-sources: lint-sources
 	nice python3 deploy/tests/playbooks/limits.py
 
-test-extra: test-rustdoc test-dependencies calibrate fuzz test-slow test-packaged test-install test-stock ## runs all slow checks
+test-extra: site test-rustdoc test-dependencies calibrate fuzz test-slow test-packaged test-install test-stock ## runs all slow checks
 	cargo clippy $(CHECKED) $(PACKAGED) -- $(DENY)
 
 test-rustdoc: rocksdb-$(ROCKSDB) sources ## checks the links in the API documentation
@@ -248,6 +248,10 @@ instructions: $(LAB_BUILD) ## counts a node's instructions per SET and GET, by t
 
 profile: rocksdb-$(ROCKSDB) $(LAB_BUILD) ## records the PGO profile of the package; commit .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)' '$(LAB_BINARY)' $(ROCKSDB)
+
+site: ## builds the manual as a site with search (micromamba)
+	@.ci/setup-conda mdbook mdbook 0.5.2
+	@python3 deploy/manual_site.py '$(CACHE)/mdbook/bin/mdbook' '$(CARGO_TARGET_DIR)/site'
 
 fmt: ## formats the code
 	cargo fmt --all
