@@ -246,3 +246,67 @@ fn the_recipes_keep_their_guarantees_in_two_regions_through_a_cut() {
     }
     demo.stop();
 }
+
+#[test]
+fn caches_batches_leaderboards_and_quotas_keep_their_guarantees_through_a_cut() {
+    let _machine = light();
+    let page = std::fs::read_to_string("../docs/develop/recipes.md").unwrap();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "10ms"]);
+    let [mut east, mut west] = ["east", "west"].map(|name| Region::new(&demo, &page, name));
+    let produce = |region: &mut Region<'_>| {
+        for job in (0..150).map(|n| format!("{}-{n}", region.name)).collect::<Vec<_>>() {
+            region.step("Batches", "produce", &[("mail-17", &job)]);
+            region.produced.insert(job);
+        }
+    };
+    let take = |region: &mut Region<'_>| {
+        let reply = region.step("Batches", "take", &[]);
+        Vec::from_iter(reply.split(' ').filter(|it| it.contains('-')).map(str::to_owned))
+    };
+    let consume = |region: &mut Region<'_>, key: &str, amount: &str| {
+        region.step(
+            "Quotas",
+            "use",
+            &[("used:42:2026-03", key), ("90", amount), ("1777593600", FAR)],
+        );
+    };
+    west.step("Leaderboards", "score", &[]);
+    demo.verify_equal();
+
+    demo.ctl(&["cut", "east", "west"]);
+    demo.ctl(&["cut", "west", "east"]);
+    produce(&mut west);
+    produce(&mut east);
+    let mut taken = take(&mut east);
+    east.redis.call(&["SET", "page:1", "stale"]);
+    east.redis.call(&["HSET", "page:2", "f", "stale"]);
+    east.step("Cache invalidation", "refill a list", &[("a", "east")]);
+    east.step("Leaderboards", "reset", &[]);
+    consume(&mut west, "used:march", "90");
+    consume(&mut east, "used:april", "5");
+    moment();
+    for key in ["page:1", "page:2"] {
+        west.step("Cache invalidation", "invalidate", &[("page:7", key)]);
+    }
+    west.step("Cache invalidation", "refill a list", &[("a", "west")]);
+    west.step("Leaderboards", "score", &[("10", "20")]);
+    consume(&mut west, "used:april", "1");
+
+    demo.ctl(&["heal"]);
+    let produced = Vec::from_iter(&east.produced | &west.produced);
+    eventually("every job is taken", || {
+        taken.extend(take(&mut east));
+        (taken.len() >= produced.len()).then_some(()).ok_or_else(|| taken.len().to_string())
+    });
+    taken.sort();
+    assert_eq!(taken, produced);
+    demo.verify_equal();
+    for redis in [&mut east.redis, &mut west.redis] {
+        assert_eq!(redis.call(&["EXISTS", "page:1", "page:2", "inbox"]), "0");
+        assert_eq!(redis.call(&["LRANGE", "page:7", "0", "-1"]), "west b c");
+        assert_eq!(redis.call(&["ZSCORE", "points", "ann"]), "20");
+        assert_eq!(redis.call(&["MGET", "used:march", "used:april"]), "90 6");
+        assert_eq!(redis.call(&["EXPIRETIME", "used:april"]), FAR);
+    }
+    demo.stop();
+}
