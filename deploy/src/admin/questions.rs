@@ -38,6 +38,8 @@ mod tests {
         ("node, pd, syncer, witness", "starts a member"),
         ("status, lag, verify, census, operations, definitions diff", "only reads"),
         ("link list, member list, namespace list, user list", "only reads"),
+        ("top, events, report", "only reads"),
+        ("cert operator", "reaches no cluster"),
         ("backup, export", "changes no copy in a cluster"),
         ("cert authority, cert issue, cert show, config check, host check", "reaches no cluster"),
         ("topology check, topology render, completions, man", "reaches no cluster"),

@@ -92,6 +92,24 @@ pub struct Config {
     #[serde(alias = "lua-time-limit")]
     #[serde(alias = "busy_reply_threshold", alias = "busy-reply-threshold")]
     pub lua_time_limit: Option<u64>,
+    /// Microseconds from which a command enters the slow log, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::micros", alias = "slowlog-log-slower-than")]
+    pub slowlog_log_slower_than: Option<i64>,
+    /// Entries in the slow log, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::number", alias = "slowlog-max-len")]
+    pub slowlog_max_len: Option<usize>,
+    /// Milliseconds from which a command is a latency spike, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::millis", alias = "latency-monitor-threshold")]
+    pub latency_monitor_threshold: Option<u64>,
+    /// Whether commands are added to the histograms, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::flag", alias = "latency-tracking")]
+    pub latency_tracking: Option<bool>,
+    /// The percentiles in `INFO latencystats`, as in a node's file.
+    #[serde(default, alias = "latency-tracking-info-percentiles")]
+    pub latency_tracking_info_percentiles: Option<String>,
+    /// Seconds after which an idle client is closed, as in a node's file.
+    #[serde(default, deserialize_with = "lenient::seconds")]
+    pub timeout: Option<u32>,
     /// A port on the host of `listen.resp` that answers as a Redis Sentinel.
     #[serde(default, deserialize_with = "lenient::number")]
     pub sentinel_port: Option<u16>,
@@ -348,6 +366,12 @@ impl Config {
             raft_threads: None,
             compaction_threads: None,
             lua_time_limit: None,
+            slowlog_log_slower_than: None,
+            slowlog_max_len: None,
+            latency_monitor_threshold: None,
+            latency_tracking: None,
+            latency_tracking_info_percentiles: None,
+            timeout: None,
             sentinel_port: None,
             sentinel_replica_port: None,
             sentinel_lists_candidates: false,
@@ -437,6 +461,13 @@ impl Config {
         settings.options.raft_threads = self.raft_threads;
         settings.options.compaction_threads = self.compaction_threads;
         settings.options.lua_time_limit = self.lua_time_limit;
+        settings.options.slowlog_log_slower_than = self.slowlog_log_slower_than;
+        settings.options.slowlog_max_len = self.slowlog_max_len;
+        settings.options.latency_monitor_threshold = self.latency_monitor_threshold;
+        settings.options.latency_tracking = self.latency_tracking;
+        settings.options.latency_tracking_info_percentiles =
+            self.latency_tracking_info_percentiles.clone();
+        settings.options.timeout = self.timeout;
         settings.options.sentinel_port = self.sentinel_port;
         settings.options.sentinel_replica_port = self.sentinel_replica_port;
         settings.options.sentinel_lists_candidates = self.sentinel_lists_candidates;
@@ -558,6 +589,12 @@ mod tests {
             compaction_threads = '5'
             # The same as lua_time_limit, lua-time-limit and busy_reply_threshold.
             busy-reply-threshold = '9s'
+            slowlog-log-slower-than = '2ms'
+            slowlog-max-len = 64
+            latency-monitor-threshold = 50
+            latency-tracking = 'no'
+            latency-tracking-info-percentiles = '50 90'
+            timeout = 300
             sentinel_port = 26379
             sentinel_replica_port = 26380
             sentinel_lists_candidates = true
@@ -571,7 +608,8 @@ mod tests {
             listen.resp = '127.0.0.1:6379'
         ";
         for key in flotilla_base::config::field_names::<flotilla_node::config::Options>() {
-            assert!(text.contains(key), "add {key} to the embedded configuration and to this test");
+            let is_set = text.contains(key) || text.contains(&key.replace('_', "-"));
+            assert!(is_set, "add {key} to the embedded configuration and to this test");
         }
         let options = load(text).unwrap().for_node(None).options;
         assert!(options.protected_mode);
