@@ -120,7 +120,7 @@ fn help_lists_each_subcommand_under_its_heading() {
     let entries = list.lines().filter(|line| !line.starts_with("   "));
     let words: Vec<&str> = entries.filter_map(|line| line.split_whitespace().next()).collect();
     let expected = "Serving node pd syncer witness \
-        Inspect status lag operations verify census \
+        Inspect status lag top events operations verify census report \
         Regions recover link switchover failover failback cut-off definitions \
         Data namespace backup restore export import clean \
         Setup topology config host cert member user completions man \
