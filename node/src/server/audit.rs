@@ -126,11 +126,11 @@ fn describe(name: &str, command: &Command, reply: &Reply) -> Option<(bool, Strin
     };
     let args = &command.args;
     Some(match name {
-        // If the name was left out, a rule has taken its place.
-        "acl|setuser" if args[2].first().is_some_and(|it| b"><#!".contains(it)) => {
-            (false, "(redacted)".to_owned())
-        }
-        "acl|setuser" => (false, words(args, 2, 1)),
+        "acl|setuser" => match args.get(2).and_then(|name| name.first()) {
+            // If the name was left out, a rule has taken its place.
+            Some(b'>' | b'<' | b'#' | b'!') => (false, "(redacted)".to_owned()),
+            _ => (false, words(args, 2, 1)),
+        },
         "acl|deluser" => (false, words(args, 2, usize::MAX)),
         "acl|log" if args.get(2).is_some_and(|it| it.eq_ignore_ascii_case(b"reset")) => {
             (false, "RESET".to_owned())
