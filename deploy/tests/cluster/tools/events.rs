@@ -313,4 +313,7 @@ fn an_operator_gets_certificates_of_their_own_for_every_cluster() {
             format!("cert operator --authority {authority} --state {state} --name bob --out {out}");
         assert_eq!(flotilla(&words(&issue)).status.code(), Some(code));
     }
+    let output = flotilla(&["events", "--state", &path("ada/clusters.json"), "--cluster", "eats"]);
+    let text = output_text(&output);
+    assert!(output.status.code() == Some(2) && text.contains("eats"), "{text}");
 }
