@@ -403,6 +403,10 @@ impl Engine {
             (plan.entries, progress.planned_expired) = (deleted, expired);
             if !progress.planned_expired.is_empty() {
                 self.flush_horizons(&progress.expired)?;
+                // A range compaction skips the files that others write meanwhile to the last
+                // level. A compaction with an older horizon would leave expired strings in those.
+                let is_stopped = || self.reclaimer.stopped.load(Ordering::SeqCst);
+                self.horizons.wait_for_older_compactions(is_stopped);
             }
         } else if load != Load::Busy
             && (self.property("rocksdb.num-deletes-active-mem-table") >= FLUSH_TOMBSTONES
