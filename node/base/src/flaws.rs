@@ -153,6 +153,8 @@ pub enum LaterFlaw {
     EarlyWatermarksDropped,
     /// A refill keeps the values whose tombstones the copy has lost and its peers have collected.
     RefillOnlyJoins,
+    /// A `DEL` that finds nothing has no effect, even if its script goes on to write the key.
+    MissedDeletesIgnored,
 }
 
 #[cfg(feature = "lab")]

@@ -83,6 +83,7 @@ pub use merge::rejoin::{RejoinCursor, SurvivorRange, cover, cover_except};
 pub use merge::rewind::rewind;
 pub use merge::{CONFLICT_WINDOW_MS, Loser, LoserKind, Losers, remote, remote_state};
 pub use metered::{HELD_BYTES_MAX, MeteredRows};
+pub use txn::missed_deletes::MissedDeletes;
 pub use txn::mix::Mix;
 pub use txn::scan_cursors::ScanCache;
 pub use txn::secondary::{copied, maintain_indexes, replace_indexes};

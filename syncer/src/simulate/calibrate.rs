@@ -59,8 +59,11 @@ pub const FLAWS: &[Flaw] = &[
 
 /// The same for the bugs that [`Flaw`] cannot name.
 #[doc(hidden)]
-pub const LATER_FLAWS: &[LaterFlaw] =
-    &[LaterFlaw::RemovedExpiryRejoins, LaterFlaw::EarlyWatermarksDropped];
+pub const LATER_FLAWS: &[LaterFlaw] = &[
+    LaterFlaw::RemovedExpiryRejoins,
+    LaterFlaw::EarlyWatermarksDropped,
+    LaterFlaw::MissedDeletesIgnored,
+];
 
 /// How an injected bug was detected.
 #[derive(Debug, Clone, PartialEq, Eq)]

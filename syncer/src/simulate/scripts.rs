@@ -37,6 +37,11 @@ pub fn is_colocated(seed: u64) -> bool {
     is_used_by(seed) && (seed / 7).is_multiple_of(2)
 }
 
+/// Whether many of its scripts begin with a DEL, as those that refill a cache do: half of them.
+pub fn deletes_first(seed: u64) -> bool {
+    seed % 7 == 5
+}
+
 /// A command and its key.
 type Line = (&'static str, String);
 
@@ -87,6 +92,10 @@ impl World {
             steps.insert(lines.len(), failing.to_owned());
         }
         lines.retain(|(key, _)| colocated || *key == declared);
+        if self.profile.deletes_first && self.rng.chance(40) {
+            steps.insert(0, format!("pcall DEL {declared}"));
+            lines.insert(0, (declared, format!("DEL {declared}")));
+        }
         let words =
             ["EVAL", BODY, "1", declared].into_iter().chain(steps.iter().map(String::as_str));
         let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes()));

@@ -50,6 +50,14 @@ fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
 }
 
 #[test]
+fn a_refill_that_is_no_overwrite_is_found() {
+    let mut seeds = (1..SEEDS).filter(|seed| scripts::deletes_first(*seed));
+    let first = || seeds.find_map(|seed| run(seed, None).err());
+    let broken = flaws::with_later(flaws::LaterFlaw::MissedDeletesIgnored, first);
+    assert_eq!(broken.unwrap().invariant, "plain_rules");
+}
+
+#[test]
 fn wrong_rules_for_field_expiry_are_found() {
     for flaw in [Flaw::FieldExpiryRestamped, Flaw::FieldExpiryUntombed] {
         let mut seeds = (1..SEEDS).filter(|seed| fields::is_used_by(*seed));

@@ -49,6 +49,8 @@ pub(super) struct Profile {
     scripts: bool,
     /// Whether every cluster has one group, so that a script may use any keys.
     pub(super) colocated: bool,
+    /// Many scripts begin with a DEL of their key.
+    pub(super) deletes_first: bool,
     /// Whether clusters split their groups.
     pub(super) splits: bool,
     /// The weight of writes among the steps.
@@ -91,6 +93,7 @@ impl Profile {
             keys: if dead.is_some() { 1 } else { 1 + rng.roll(3) },
             scripts: false,
             colocated: false,
+            deletes_first: false,
             splits: false,
             writes: 10 + rng.roll(20),
             maintenance: rng.pick(&[6, 14, 26]),
@@ -185,6 +188,7 @@ impl World {
         }
         if profile.dead.is_none() && scripts::is_used_by(seed) {
             (profile.scripts, profile.colocated) = (true, scripts::is_colocated(seed));
+            profile.deletes_first = scripts::deletes_first(seed);
             profile.keys = profile.keys.max(2);
         }
         World::with_profile(seed, trace, (rng, profile), count)

@@ -1,7 +1,7 @@
 //! Runs the commands of the recipes page in two regions, through a cut of their link, and checks
 //! what the page guarantees.
 
-use crate::harness::{Demo, Redis, eventually, light, moment};
+use crate::harness::{Demo, Redis, eventually, light, moment, words};
 use crate::links::additions::connect;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -281,6 +281,9 @@ fn caches_batches_leaderboards_and_quotas_keep_their_guarantees_through_a_cut() 
     east.redis.call(&["SET", "page:1", "stale"]);
     east.redis.call(&["HSET", "page:2", "f", "stale"]);
     east.step("Cache invalidation", "refill a list", &[("a", "east")]);
+    let rebuild = "redis.call('UNLINK', KEYS[1]) return redis.call('SADD', KEYS[1], ARGV[1])";
+    east.redis.call(&["EVAL", rebuild, "1", "tags", "east"]);
+    east.redis.call(&["RPUSH", "polled", "job"]);
     east.step("Leaderboards", "reset", &[]);
     consume(&mut west, "used:march", "90");
     consume(&mut east, "used:april", "5");
@@ -289,6 +292,10 @@ fn caches_batches_leaderboards_and_quotas_keep_their_guarantees_through_a_cut() 
         west.step("Cache invalidation", "invalidate", &[("page:7", key)]);
     }
     west.step("Cache invalidation", "refill a list", &[("a", "west")]);
+    west.redis.call(&["EVAL", rebuild, "1", "tags", "west"]);
+    for command in ["MULTI", "LRANGE polled 0 -1", "DEL polled", "EXPIRE polled 9", "EXEC"] {
+        west.redis.call(&words(command));
+    }
     west.step("Leaderboards", "score", &[("10", "20")]);
     consume(&mut west, "used:april", "1");
 
@@ -304,6 +311,8 @@ fn caches_batches_leaderboards_and_quotas_keep_their_guarantees_through_a_cut() 
     for redis in [&mut east.redis, &mut west.redis] {
         assert_eq!(redis.call(&["EXISTS", "page:1", "page:2", "inbox"]), "0");
         assert_eq!(redis.call(&["LRANGE", "page:7", "0", "-1"]), "west b c");
+        assert_eq!(redis.call(&["SMEMBERS", "tags"]), "west");
+        assert_eq!(redis.call(&["LRANGE", "polled", "0", "-1"]), "job", "a lone DEL hides nothing");
         assert_eq!(redis.call(&["ZSCORE", "points", "ann"]), "20");
         assert_eq!(redis.call(&["MGET", "used:march", "used:april"]), "90 6");
         assert_eq!(redis.call(&["EXPIRETIME", "used:april"]), FAR);

@@ -3,9 +3,9 @@
 //! In a synced namespace these rules follow from the CRDT model:
 //! * Every value write raises the type register to the command's timestamp, even if the value is
 //!   unchanged, because an older removal from another cluster must lose against it.
-//! * DEL writes a key tombstone, and only if the key exists. An overwrite writes a key tombstone
-//!   and a value with the same timestamp. Removing an element writes a register without a value,
-//!   and leaves the type register alone.
+//! * DEL writes a key tombstone, and only if the key exists or its transaction goes on to write it
+//!   (`missed_deletes`). An overwrite writes a key tombstone and a value with the same timestamp.
+//!   Removing an element writes a register without a value, and leaves the type register alone.
 //! * A write that creates a key voids any expiry left over from an emptied key of that name.
 //! * From format level 5 and without a home, a value write records the expiry that it sees, and the
 //!   tombstone of a delete or of a new number yields to later writes that had not seen it.
@@ -22,6 +22,7 @@ pub(crate) mod field_expiry;
 mod float_totals;
 pub(crate) mod gc_progress;
 pub(crate) mod installs;
+pub(crate) mod missed_deletes;
 pub(crate) mod mix;
 pub(crate) mod order;
 mod origin_index;
@@ -91,6 +92,7 @@ pub struct Txn<'a> {
     /// This replica's cache of scan positions, if it has one.
     pub(crate) marks: Option<&'a ScanCache>,
     pub(crate) policy: &'a Policy,
+    missed_deletes: Option<&'a mut missed_deletes::MissedDeletes>,
     needs_tick: Cell<bool>,
     wrote: bool,
     /// The hashes whose secondary index rows have yet to be updated.
@@ -179,6 +181,7 @@ impl<'a> Txn<'a> {
             context,
             marks: None,
             policy,
+            missed_deletes: None,
             needs_tick: Cell::new(false),
             wrote: false,
             touched: Vec::new(),
@@ -287,9 +290,12 @@ impl<'a> Txn<'a> {
         let slot = self.slot(name);
         let row = self.view.get(&keys::head(slot, name))?;
         let head = row.as_ref().map(|row| self.read_head(row)).transpose()?;
-        let key = self.open(name.clone(), slot, head)?;
+        let mut key = self.open(name.clone(), slot, head)?;
         if key.head.is_locked() && self.obeys_locks {
             return Err(self.postpone());
+        }
+        if key.ty.is_none() {
+            self.apply_missed_delete(&mut key);
         }
         let mut lookups = self.lookups.get();
         lookups[usize::from(key.ty.is_some())] += 1;
@@ -498,11 +504,15 @@ impl<'a> Txn<'a> {
         }
     }
 
-    fn write_key_tombstone(&mut self, key: &mut Key, yields: bool) {
+    fn write_key_tombstone(&self, key: &mut Key, yields: bool) {
+        self.write_key_tombstone_at(key, self.stamp(), yields);
+    }
+
+    fn write_key_tombstone_at(&self, key: &mut Key, stamp: Stamp, yields: bool) {
         key.sweep |= key.head.ty().is_some_and(Type::has_elements);
         match yields {
-            true => key.head.delete_yielding(self.stamp()),
-            false => key.head.delete_firmly(self.stamp()),
+            true => key.head.delete_yielding(stamp),
+            false => key.head.delete_firmly(stamp),
         }
         key.parts |= Parts::FLOOR;
         key.head.count = None;

@@ -24,7 +24,7 @@ use crate::proposer::{JobId, Proposer};
 use bytes::Bytes;
 use flotilla_base::threads::{LongWork, cpu_time};
 use flotilla_eval::large_writes::KeyLocked;
-use flotilla_eval::{EvalContext, MeteredRows, Txn, WRITE_BYTES_MAX};
+use flotilla_eval::{EvalContext, MeteredRows, MissedDeletes, Txn, WRITE_BYTES_MAX};
 use flotilla_model::view::{Overlay, Rows, View};
 use flotilla_protocol::command::{Command, Family, Id};
 use flotilla_protocol::resp::{COMMAND_REPLY_BYTES_MAX, Reply};
@@ -46,13 +46,14 @@ pub(super) type Drafted = Result<Reply, Command>;
 pub(super) struct Draft {
     timer: Timer,
     pub(super) overlay: Overlay,
+    missed_deletes: MissedDeletes,
     /// This command has to wait for a large one, so the draft is dropped and its request sent again.
     postponed: Option<Command>,
     replies: Vec<Reply>,
     reply_bytes: usize,
     /// The error of a flush that stopped half way. The draft must be discarded.
     failed_flush: Option<Reply>,
-    /// The timestamps of the first and the last command with effects.
+    /// The timestamps of the first and the last command that may have effects.
     stamps: Option<(Stamp, Stamp)>,
     /// A command saw a key expire that is still live by the applied clock, so the entry must
     /// advance that clock.
@@ -71,6 +72,7 @@ impl Draft {
         Draft {
             timer: Timer::default(),
             overlay,
+            missed_deletes: MissedDeletes::default(),
             postponed: None,
             replies: Vec::new(),
             reply_bytes: 0,
@@ -97,7 +99,7 @@ impl Draft {
         if self.is_postponed() {
             return Some(key_locked());
         }
-        let is_full = self.overlay.entry_bytes() > DRAFT_BYTES_MAX;
+        let is_full = self.overlay.entry_bytes() + self.missed_deletes.bytes() > DRAFT_BYTES_MAX;
         self.failed_flush.clone().or_else(|| is_full.then(too_much))
     }
 
@@ -423,7 +425,7 @@ impl Leader {
         let below = View::new(rows, &mut self.run.overlay);
         let below = MeteredRows::new(&below);
         let txn = Txn::new(View::new(&below, &mut draft.overlay), at).with_policy(&self.policy);
-        let mut txn = txn.with_marks(&self.marks);
+        let mut txn = txn.with_marks(&self.marks).with_missed_deletes(&mut draft.missed_deletes);
         let mut reply = flotilla_eval::command(&mut txn, command)?;
         below.detach(&mut reply);
         let (wrote, mut ticks) = (txn.wrote(), txn.needs_tick());
@@ -448,7 +450,8 @@ impl Leader {
             self.run.observe(at.stamp);
         }
         if wrote || ticks {
-            let first = draft.stamps.map_or(at.stamp, |(first, _)| first);
+            let first = draft.stamps.map(|(first, _)| first).or(draft.missed_deletes.earliest());
+            let first = first.unwrap_or(at.stamp);
             draft.stamps = Some((first, at.stamp));
         }
         draft.ticks |= ticks;

@@ -455,6 +455,13 @@ fn append(mut w: Writer<'_>, tail: &[u8]) -> Evaluation {
     w.done(Answer::Int(len))
 }
 
+/// What a DEL that finds no key writes if its script goes on to write that key.
+pub fn missed_delete(before: &Key, place: ExecContext<'_>) -> Key {
+    let mut w = Writer { before, place, seen: before.seen(place.now), delta: Key::default() };
+    w.yielding_floor();
+    w.delta
+}
+
 fn delete(mut w: Writer<'_>) -> Evaluation {
     let exists = w.exists();
     if exists {

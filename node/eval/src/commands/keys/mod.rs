@@ -90,6 +90,8 @@ pub(crate) fn del(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         if key.ty.is_some() {
             txn.delete(key);
             deleted += 1;
+        } else {
+            txn.note_missed_delete(name);
         }
     }
     Ok(Reply::Int(deleted))

@@ -3,13 +3,14 @@
 //! * A script's words are `EVAL`, its key, and its steps: `pcall COMMAND`, `call COMMAND`, `error`.
 //!   Each command has the next timestamp and sees the earlier ones. An error in `call` ends the
 //!   script, and its earlier writes stay. Without colocation, another key is an error.
+//! * A DEL that finds no key acts as if it had, if a later command of the script writes that key.
 //! * FLUSHDB is a DEL of every key of the group, all with one timestamp.
 //!
 //! An entry has only the last state of each row. For a key that one command wrote, it must match
 //! the rules exactly. For a key that several wrote, it must lead to the same state.
 
 use super::super::judge::{Case, Written};
-use super::super::local::{Answer, ExecContext};
+use super::super::local::{Answer, ExecContext, missed_delete};
 use super::super::plain::{Element, Key, Kind, Stamp, Text};
 use super::{At, CheckResult, Command, Entry, Group, History, KeyUpdate};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,8 +81,8 @@ impl Group {
         if !updates.is_empty() {
             self.check_stamp(&Entry { last: entry.first, ..entry.clone() })?;
         }
-        // The entry's first timestamp is that of the first command that wrote or saw an expiry.
-        // Any command may be that one.
+        // The entry's first timestamp is that of the first command that wrote, saw an expiry or
+        // missed a key. Any command may be that one.
         let skipped = if command.is_flush() { 0..1 } else { 0..command.words.len() as u64 - 2 };
         let mut wrong = Vec::new();
         for skipped in skipped {
@@ -106,6 +107,7 @@ impl Group {
         let (now, counter) = (command.now, self.is.counter);
         let level = self.level;
         let mut writes: BTreeMap<Text, Vec<Key>> = BTreeMap::new();
+        let mut missed: BTreeMap<Text, (Stamp, Key)> = BTreeMap::new();
         let answer = interpret(self, command, colocated, |one| {
             let name = &one.words[1];
             let earlier = writes.get(name).into_iter().flatten();
@@ -113,13 +115,19 @@ impl Group {
             let of_key: Vec<KeyUpdate> =
                 updates.iter().filter(|update| update.key == *name).cloned().collect();
             let fresh = self.fresh(&of_key);
-            let (delta, answer) =
-                one.apply(&before, ExecContext { stamp, now, counter, fresh: &fresh, level })?;
+            let place = ExecContext { stamp, now, counter, fresh: &fresh, level };
+            let deleted = missed.get(name).map(|(_, delta)| before.with(delta));
+            let (delta, answer) = one.apply(deleted.as_ref().unwrap_or(&before), place)?;
             if delta != Key::default() {
-                if !(entry.first..=entry.last).contains(&stamp) {
-                    return Err(format!("{} writes outside the entry's timestamps", one.line()));
+                for (stamp, delta) in missed.remove(name).into_iter().chain([(stamp, delta)]) {
+                    if !(entry.first..=entry.last).contains(&stamp) {
+                        let line = one.line();
+                        return Err(format!("{line} writes outside the entry's timestamps"));
+                    }
+                    writes.entry(name.clone()).or_default().push(delta);
                 }
-                writes.entry(name.clone()).or_default().push(delta);
+            } else if one.words[0] == b"DEL" {
+                missed.insert(name.clone(), (stamp, missed_delete(&before, place)));
             }
             stamp.clock += u64::from(!command.is_flush());
             Ok(answer)

@@ -69,6 +69,17 @@ fn a_key_that_is_written_twice_must_end_in_the_same_state() {
 }
 
 #[test]
+fn a_delete_that_finds_nothing_counts_only_before_a_write_of_its_key() {
+    let refill = ["EVAL", "c", "pcall DEL c", "pcall HSET c f 2"];
+    let right = [("c", 0, "floor"), ("c", 1, "hash; f=2")];
+    assert!(judged(false, &refill, &right).is_ok());
+    assert!(judged(false, &refill, &right[1..]).is_err());
+    let other = ["EVAL", "c", "pcall DEL c", "pcall HDEL c f", "pcall HSET a f 2"];
+    assert!(judged(true, &other, &[("a", 2, "hash; f=2")]).is_ok());
+    assert!(judged(true, &other, &[right[0], ("a", 2, "hash; f=2")]).is_err());
+}
+
+#[test]
 fn a_flush_deletes_every_visible_key_and_no_other() {
     let flush = ["flushdb", "FROM", ""];
     let right = [("a", 0, "floor"), ("b", 0, "floor")];
