@@ -4,7 +4,7 @@ use crate::cluster;
 use crate::follow::stream_limits;
 use crate::rdb::digest::Digest;
 use crate::rdb::gzip::{Gunzip, packed};
-use crate::rdb::{Keys, Position, Rdb, SAMPLE_BODY, file_of};
+use crate::rdb::{ARRAYS_BODY, Keys, Position, Rdb, SAMPLE_BODY, file_of};
 use crate::source::touched::change_of;
 use bytes::{Bytes, BytesMut};
 use flotilla_base::codec::DecodeError;
@@ -57,7 +57,7 @@ pub fn targets() -> Vec<Target> {
     let stream =
         vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
     vec![
-        Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
+        Target::of_bytes("RDB file", vec![SAMPLE_BODY.into(), ARRAYS_BODY.into()], read_file),
         Target::of_bytes("gzip file", vec![packed(SAMPLE_BODY).into()], read_gzip),
         Target::of_bytes("replication stream", stream, read_stream),
         Target::of_bytes("CLUSTER NODES", vec![cluster::SAMPLE_NODES.into()], read_nodes),

@@ -357,7 +357,8 @@ impl<'a> Keys<'a> {
     /// Reads a key and its value. Like Redis, it skips an empty collection.
     fn record(&mut self, form: u8, expires_ms: Option<u64>) -> io::Result<Option<Record>> {
         let (key, version, db) = (self.reader.string(), self.rdb().version, self.db);
-        if form != skip::MODULE && !RdbReader::knows(form, version) {
+        let is_array = skip::is_array(form, version);
+        if form != skip::MODULE && !is_array && !RdbReader::knows(form, version) {
             // If it is an opcode, no key follows.
             let key = key.map(|key| format!(" before \"{}\"", shown(&key))).unwrap_or_default();
             let why = format!(
@@ -371,7 +372,11 @@ impl<'a> Keys<'a> {
         if !(self.includes)(db, &key) {
             return self.skipper().value(form, version).map(|()| None);
         }
-        let shape = Shape::read(&mut self.reader, (form, version), &key).map_err(|error| {
+        let shape = match is_array {
+            true => Err(io::Error::new(io::ErrorKind::Unsupported, "arrays are not supported")),
+            false => Shape::read(&mut self.reader, (form, version), &key),
+        };
+        let shape = shape.map_err(|error| {
             let (key, kind) = (shown(&key), error.kind());
             let remedy = if kind == io::ErrorKind::Unsupported { EXCLUDE_REMEDY } else { "" };
             let message = format!("cannot import key \"{key}\" of database {db}: {error}{remedy}");
@@ -483,6 +488,12 @@ pub(crate) const SAMPLE_BODY: &[u8] = b"\xFA\x0Erepl-stream-db\xC0\x03\xF5\x03lu
     \xFC\x01\x02\0\0\0\0\0\0\xF8\x05\0\x01a\x01v\xF9\x07\x02\x01s\x02\x01m\x01n\x02\x01e\0\
     \xFE\x03\xFD\x02\0\0\0\x04\x01h\x01\x01f\x01v";
 
+/// Two arrays as Redis 8.8 writes them, with every kind of element, and then a string.
+#[cfg(any(test, feature = "lab"))]
+pub(crate) const ARRAYS_BODY: &[u8] = b"\x1C\x03odd\x04\0\0\x03\x01a\x02\x02\0\0\0\0\0\0\xF8?\
+    \x04\0\x0Ba long text\x81\0\0\0\x01*\x05\xF2\0\x01\xFD\xFF\xFF\xFF\xFF\xFF\xFF\xFF\
+    \x1C\x04ring\x02\x01\0\0\x03\x01c\x01\x03\x01b\0\x01k\x01v";
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -531,6 +542,15 @@ mod tests {
             assert_eq!(listed(&files, keys.position), all[keys.position.keys as usize..]);
         }
         assert_eq!(keys.extras.libraries.len(), 1);
+    }
+
+    #[test]
+    fn an_array_is_refused_by_name_unless_it_is_left_out() {
+        let error = check(file_of(ARRAYS_BODY)).unwrap_err().to_string();
+        assert!(error.contains("\"odd\" of database 0: arrays") && error.ends_with("--exclude"));
+        let files = [open(file_of(ARRAYS_BODY)).unwrap()];
+        let summary = Summary::of(&files, &|_, key| key == b"k", |_, _| ()).unwrap();
+        assert_eq!(summary.keys, BTreeMap::from([(0, 1)]));
     }
 
     #[test]

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 /// The type of a module's value.
 pub(crate) const MODULE: u8 = 7;
+/// The type of an array of Redis 8.8.
+const ARRAY: u8 = 28;
 /// The first byte of a compressed string.
 const COMPRESSED: u8 = 0xC3;
 const VALKEY_VERSION_MIN: u16 = 80;
@@ -21,6 +23,11 @@ pub(crate) struct Skipper<'a> {
 
 fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Valkey numbers its later types by itself.
+pub(crate) fn is_array(form: u8, version: u16) -> bool {
+    form == ARRAY && version < VALKEY_VERSION_MIN
 }
 
 impl Skipper<'_> {
@@ -58,7 +65,7 @@ impl Skipper<'_> {
         (0..self.reader.length()?).try_for_each(|_| item(self).map(drop)).map(|()| self)
     }
 
-    /// Skips the body of a module's value, or of a type that [`RdbReader::knows`].
+    /// Skips the body of a module's value, of an array, or of a type that [`RdbReader::knows`].
     pub(crate) fn value(&mut self, form: u8, version: u16) -> io::Result<()> {
         match form {
             // Lists and sets.
@@ -79,6 +86,7 @@ impl Skipper<'_> {
             24 => self.bytes(8)?.each(|field| field.lengths(1)?.string()?.string()),
             25 => self.bytes(8)?.string(),
             15 | 19 | 21 | 26 | 27 => self.stream(form),
+            ARRAY => self.array(),
             MODULE => self.lengths(1)?.module_data(),
             // Strings, and collections that are packed into one.
             _ => self.string(),
@@ -103,6 +111,22 @@ impl Skipper<'_> {
             self.lengths(2)?
                 .each(|producer| producer.string()?.each(|id| id.string()?.lengths(2)))?;
             self.lengths(2)?;
+        }
+        Ok(self)
+    }
+
+    /// A count, an optional position for inserts, and each element's index, tag and value.
+    fn array(&mut self) -> io::Result<&mut Self> {
+        let count = self.reader.length()?;
+        let has_position = self.reader.length()? != 0;
+        self.lengths(has_position.into())?;
+        for _ in 0..count {
+            match self.lengths(1)?.reader.length()? {
+                0 | 3 => self.string()?,
+                // An integer, or a float.
+                1 | 2 => self.bytes(8)?,
+                _ => return Err(invalid("bad element of an array")),
+            };
         }
         Ok(self)
     }

@@ -1,8 +1,8 @@
 //! The kinds of files and servers that are imported, and those that are refused by name.
 
-use super::parts::{assert_same, folder, pipe, refused, report};
+use super::parts::{assert_same, caught_up, cut_over, folder, follower, pipe, refused, report};
 use super::{assert_equal, filled};
-use crate::harness::{FAR, Node, RedisServer, Server, binary, light, output_text};
+use crate::harness::{FAR, Node, RedisServer, Server, binary, cached, light, output_text};
 use std::process::Command;
 
 #[test]
@@ -182,4 +182,26 @@ fn the_expiry_that_marks_a_half_restored_key_is_an_ordinary_one_in_redis() {
     source.run("PEXPIREAT list 251987654321013");
     report(dir, &["--from", &source.url, "--to", &target.url], 0);
     assert_eq!(target.run("LLEN list"), "1");
+}
+
+#[test]
+#[ignore = "needs Redis 8: run by make test-extra"]
+fn the_arrays_of_redis_8_can_be_left_out_of_a_live_import() {
+    let _machine = light();
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let (source, target) = (filled(cached("redis8/bin/redis-server"), dir, &[]), Node::ready());
+    source.run(&format!("ARSET odd 5000000000 a 7 1.5 {}", "long".repeat(100)));
+    source.run("ARRING odd:ring 2 a b c");
+    let args = ["--from", &source.url, "--to", &target.url];
+    refused(dir, &args, 1, "arrays are not supported; change the key, or leave it out");
+    assert_eq!(target.run("DBSIZE"), "0");
+    let mut importer = follower(dir, &[&args[..], &["--exclude", "odd*"]].concat());
+    caught_up(&mut importer, &source, &target.address);
+    source.run("ARINSERT odd:ring d");
+    source.run("ARSET odd:later 0 a");
+    caught_up(&mut importer, &source, &target.address);
+    cut_over(dir, &mut importer);
+    assert_eq!(source.run("DEL odd odd:ring odd:later"), "3");
+    assert_equal(&source, &target, &[0, 5], false);
 }
