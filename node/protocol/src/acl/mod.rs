@@ -15,7 +15,7 @@ mod denied;
 #[cfg(feature = "lab")]
 pub mod fuzz;
 mod key_access;
-mod modules;
+mod later_commands;
 mod password;
 mod rights;
 mod rule_error;

@@ -52,6 +52,8 @@ pub(super) enum Fault {
     NotText,
     #[error("A namespace name has 1 to 64 characters of a-z A-Z 0-9 . _ -")]
     BadNamespace,
+    #[error("Limit a user's databases with a rule such as namespaces=default,1")]
+    Databases,
     #[error("The limit is {1} {0}")]
     TooMany(&'static str, usize),
 }

@@ -116,6 +116,11 @@ impl Selector {
             ("resetchannels", _) => self.channels.clear(),
             ("allcommands" | "+@all", _) => self.reset_commands(true),
             ("nocommands" | "-@all", _) => self.reset_commands(false),
+            // Valkey lists its users with this, its default. It lifts no `namespaces=` rule.
+            ("alldbs", _) => {}
+            (rule, _) if rule == "resetdbs" || rule.starts_with("db=") => {
+                return Err(Fault::Databases);
+            }
             (_, Some(("~", glob))) => self.add_keys("rw", glob)?,
             (_, Some(("%", rest))) => {
                 let (rights, glob) = rest.split_once('~').ok_or(Fault::Syntax)?;
@@ -173,7 +178,7 @@ impl Selector {
             return Ok(());
         }
         let (allow, name) = (rule.starts_with('+'), &rule[1..]);
-        if let Some(commands) = super::modules::commands_for(name) {
+        if let Some(commands) = super::later_commands::commands_for(name) {
             let mut rules = commands.iter().map(|command| format!("{}{command}", &rule[..1]));
             return rules.try_for_each(|rule| self.add_command_rule(rule));
         }

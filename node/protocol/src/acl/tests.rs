@@ -32,6 +32,18 @@ fn assert_rights(rules: &str, allowed: &str, denied: &str) {
 }
 
 #[test]
+fn rules_for_what_only_later_servers_have_are_dropped() {
+    let later = "-hotkeys +hotkeys|get -commandlog -client|capa -@array +VADD -@json alldbs";
+    assert_eq!(user(&format!("+@all {later} (alldbs)")).rules(), user("+@all ()").rules());
+    assert_eq!(user("namespaces=1 alldbs").rules(), user("namespaces=1").rules());
+    for (rule, why) in
+        [("-hotkey", "Unknown"), ("db=0", "namespaces="), ("resetdbs", "namespaces=")]
+    {
+        assert!(User::from_rules(&[rule]).unwrap_err().to_string().contains(why), "{rule}");
+    }
+}
+
+#[test]
 fn later_command_rules_override_earlier_ones() {
     assert_rights("~* +@string -set", "get a, incr a, auth x, quit", "set a 1, hget a f, ping");
     assert_rights("~* -set +@string", "set a 1", "del a");

@@ -1,4 +1,5 @@
-//! Command rules that name the modules of Redis 8.
+//! Command rules that name the modules of Redis 8, or commands up to Redis 8.8 and Valkey 9.1 that
+//! Flotilla lacks.
 //!
 //! They are stored as rules for the commands that Flotilla has, which earlier releases can read.
 
@@ -18,8 +19,15 @@ const ABSENT_MODULES: [(&str, &str); 7] = [
 const ABSENT_SEARCH: &str = "aggregate aliasadd aliasdel aliasupdate alter config cursor dictadd \
     dictdel dictdump drop explain explaincli hybrid profile spellcheck sugadd sugdel sugget suglen \
     syndump synupdate tagvals";
+/// The other commands, subcommands and categories that Flotilla lacks.
+const ABSENT: &str = "@array arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
+    arlastitems arlen armget armset arnext arop arring arscan arseek arset client|capa \
+    client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
+    cluster|migrateslots cluster|migration cluster|slot-stats cluster|syncslots clusterscan \
+    commandlog digest hotkeys increx script|show trimslots vadd vcard vdim vemb vgetattr vinfo \
+    vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset xidmprecord xnack";
 
-/// The commands that a module's category or command, in lower case, stands for. `None` for any
+/// The commands that such a category or command, in lower case, stands for. `None` for any
 /// other name.
 pub(super) fn commands_for(name: &str) -> Option<Vec<&'static str>> {
     if name == "@search" {
@@ -31,5 +39,6 @@ pub(super) fn commands_for(name: &str) -> Option<Vec<&'static str>> {
         Some(rest) => ABSENT_SEARCH.split(' ').any(|known| known == rest),
         None => ABSENT_MODULES.iter().any(|(all, prefix)| name == *all || name.starts_with(prefix)),
     };
-    is_absent.then(Vec::new)
+    let is_listed = || ABSENT.split(' ').any(|known| super::catalog::covers(known, name));
+    (is_absent || is_listed()).then(Vec::new)
 }
