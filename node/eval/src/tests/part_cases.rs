@@ -193,8 +193,7 @@ fn object_reports_key_metadata() {
     let all = ["set", "z"].map(|key| encoding(&mut world, key));
     assert_eq!(all, ["\"hashtable\"", "\"skiplist\""]);
     assert_eq!(world.cmd("OBJECT REFCOUNT n"), "1");
-    let line = "ERR unknown subcommand 'IDLETIME': no access times are kept";
-    assert_eq!(world.cmd("OBJECT IDLETIME n"), line);
+    assert_eq!(world.cmd("OBJECT IDLETIME n"), "0");
     assert!(world.cmd("OBJECT FREQ n").starts_with("ERR An LFU maxmemory policy is not selected"));
 }
 

@@ -58,6 +58,7 @@ pub fn targets() -> Vec<Target> {
     all.push(flotilla_base::cgroup::fuzz_target());
     all.extend(flotilla_base::config::fuzz::targets());
     all.extend(flotilla_protocol::acl::fuzz::targets());
+    all.push(flotilla_protocol::command::syntax::fuzz_target());
     all.extend(flotilla_net::transport::fuzz::targets());
     all
 }

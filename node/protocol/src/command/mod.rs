@@ -20,6 +20,7 @@ mod parse;
 mod refused;
 mod spec;
 mod subcommands;
+pub mod syntax;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -48,8 +48,6 @@ refused! {
         "config|rewrite" "debug" "shutdown";
     "the allocator", "it returns freed memory by itself and is not inspected: see MEMORY STATS":
         "memory|malloc-stats" "memory|purge";
-    "access times", "no access times are kept":
-        "object|idletime";
     "Redis' own tests", "they inspect Redis' internals":
         "pfdebug" "pfselftest";
 }

@@ -4,6 +4,7 @@ use super::super::session::Session;
 use super::syntax_error;
 use bytes::Bytes;
 use flotilla_protocol::acl::{KeyAccess, key_accesses};
+use flotilla_protocol::command::syntax::{self, Argument, Form};
 use flotilla_protocol::command::{
     Command, Family, Flags, Id, KeySpec, SUBCOMMANDS, Spec, Subcommand, TABLE, glob_matches,
     is_container, lookup, named_subcommand, subcommands_of,
@@ -214,6 +215,7 @@ fn doc(spec: &Spec) -> (Reply, Reply) {
         (Reply::bulk("group"), Reply::bulk(spec.family.group())),
         (Reply::bulk("complexity"), Reply::bulk(spec.complexity)),
     ];
+    fields.extend(arguments_field(spec, &syntax::of_command(spec)));
     let subs: Vec<_> = subcommands_of(spec.id).map(sub_doc).collect();
     if !subs.is_empty() {
         fields.push((Reply::bulk("subcommands"), Reply::Map(subs)));
@@ -222,13 +224,47 @@ fn doc(spec: &Spec) -> (Reply, Reply) {
 }
 
 fn sub_doc(sub: &Subcommand) -> (Reply, Reply) {
-    let fields = map([
-        ("summary", Reply::bulk(sub.summary)),
-        ("since", Reply::bulk("1.0.0")),
-        ("group", Reply::bulk(sub.container().family.group())),
-        ("complexity", Reply::bulk(sub.container().complexity)),
-    ]);
-    (Reply::bulk(sub.full_name), fields)
+    let mut fields = vec![
+        (Reply::bulk("summary"), Reply::bulk(sub.summary)),
+        (Reply::bulk("since"), Reply::bulk("1.0.0")),
+        (Reply::bulk("group"), Reply::bulk(sub.container().family.group())),
+        (Reply::bulk("complexity"), Reply::bulk(sub.container().complexity)),
+    ];
+    fields.extend(arguments_field(sub.container(), &syntax::of_subcommand(sub)));
+    (Reply::bulk(sub.full_name), Reply::Map(fields))
+}
+
+fn arguments_field(spec: &Spec, arguments: &[Argument]) -> Option<(Reply, Reply)> {
+    // The last key specification covers all further keys.
+    let last = key_specs(spec).len().saturating_sub(1) as i64;
+    let mut key_specs = (0..last).chain(std::iter::repeat(last));
+    let docs = arguments.iter().map(|it| argument_doc(it, &mut key_specs)).collect();
+    (!arguments.is_empty()).then(|| (Reply::bulk("arguments"), Reply::Array(docs)))
+}
+
+/// `key_specs` yields the index of each key's specification.
+fn argument_doc(argument: &Argument, key_specs: &mut dyn Iterator<Item = i64>) -> Reply {
+    let mut parts = |all: &[Argument]| {
+        let docs = all.iter().map(|it| argument_doc(it, key_specs)).collect();
+        Some(("arguments", Reply::Array(docs)))
+    };
+    let (name, kind, detail) = match &argument.form {
+        Form::Choice(all) => ("choice".to_owned(), "oneof", parts(all)),
+        Form::Sequence(all) => ("sequence".to_owned(), "block", parts(all)),
+        Form::Key(name) => {
+            (name.clone(), "key", key_specs.next().map(|at| ("key_spec_index", Reply::Int(at))))
+        }
+        Form::Value(name) => (name.clone(), "string", None),
+        Form::Word(word) => {
+            (word.to_lowercase(), "pure-token", Some(("token", Reply::bulk(word.clone()))))
+        }
+    };
+    let flags = [(argument.is_optional, "optional"), (argument.repeats, "multiple")];
+    let flags = Vec::from_iter(flags.into_iter().filter(|(has, _)| *has).map(|(_, flag)| flag));
+    let flags = (!flags.is_empty()).then(|| ("flags", Reply::words(flags)));
+    let fields = [("name", Reply::bulk(name)), ("type", Reply::bulk(kind))];
+    let fields = fields.into_iter().chain(flags).chain(detail);
+    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).collect())
 }
 
 fn get_keys(args: &[Bytes], with_flags: bool) -> Reply {

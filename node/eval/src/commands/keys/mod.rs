@@ -180,6 +180,8 @@ pub(crate) fn object(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     let Some(ty) = key.ty else { return Ok(Reply::Null) };
     match sub.name() {
         "encoding" => Ok(Reply::bulk(encoding(txn, &key, ty)?)),
+        // A script that deletes idle keys then deletes none.
+        "idletime" => Ok(Reply::Int(0)),
         "refcount" => Ok(Reply::Int(1)),
         _ => Err(Stop::error(NO_FREQ.to_owned())),
     }

@@ -5,30 +5,35 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Connection 
         name: "ping", arity: -1, flags: Flags::FAST,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: NOTHING,
+        syntax: "[message]",
         summary: "Answers PONG, or its argument.",
     }
     Echo = 224 {
         name: "echo", arity: 2, flags: ALWAYS_FAST,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: NOTHING,
+        syntax: "message",
         summary: "Answers its argument.",
     }
     Hello = 225 {
         name: "hello", arity: -1, flags: BEFORE_AUTH,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: NOTHING,
+        syntax: "[protocol [AUTH user password] [SETNAME name]]",
         summary: "Chooses RESP2 or RESP3, with AUTH and SETNAME; describes the server.",
     }
     Auth = 226 {
         name: "auth", arity: -2, flags: BEFORE_AUTH,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: NOTHING,
+        syntax: "[user] password",
         summary: "Authenticates as a user, or with a password alone as `default`.",
     }
     Select = 228 {
         name: "select", arity: 2, flags: ALWAYS_FAST,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: NOTHING,
+        syntax: "namespace",
         summary: "Chooses a database by number or a namespace by name; 0 is `default`.",
     }
     Client = 229 {
@@ -66,6 +71,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Connection 
         name: "wait", arity: 3, flags: Flags::NOSCRIPT,
         place: Connection, split: No, keys: NONE,
         complexity: "O(N) of N groups", between_clusters: "counts replicas in this cluster only",
+        syntax: "replicas milliseconds",
         summary: "Waits until so many replicas besides the leader have the connection's writes; \
             returns how many do.",
     }
@@ -73,6 +79,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Connection 
         name: "waitaof", arity: 4, flags: Flags::NOSCRIPT, origin: Redis(7, 2),
         place: Connection, split: No, keys: NONE,
         complexity: "O(N) of N groups", between_clusters: "counts replicas in this cluster only",
+        syntax: "local replicas milliseconds",
         summary: "WAIT with a local count, which is always 1: replicas sync their logs before they \
             acknowledge.",
     }
@@ -81,6 +88,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Connection 
         place: Connection, split: No, keys: NONE,
         complexity: "O(N) of N groups",
         between_clusters: "a confirmed write survives the loss of this cluster",
+        syntax: "(count | cluster) milliseconds",
         summary: "Waits until a number of peer clusters, or a named one, have the connection's \
             writes; returns how many do.",
     }

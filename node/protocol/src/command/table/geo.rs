@@ -5,24 +5,28 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         name: "geoadd", arity: -5, flags: GROW,
         place: Group, split: No, keys: ONE, access: [UPDATES], events: Scores,
         complexity: "O(N*log(M)) of N members given, M in the set", between_clusters: LATER_SCORE,
+        syntax: "key [NX | XX] [CH] (longitude latitude member)...",
         summary: "Adds members with longitudes and latitudes to a sorted set, with NX, XX and CH.",
     }
     GeoPos = 96 {
         name: "geopos", arity: -2, flags: READ,
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N) of N members given", between_clusters: LOCAL,
+        syntax: "key [member]...",
         summary: "The coordinates of members.",
     }
     GeoHash = 97 {
         name: "geohash", arity: -2, flags: READ,
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N) of N members given", between_clusters: LOCAL,
+        syntax: "key [member]...",
         summary: "Geohashes of members, as other systems know them.",
     }
     GeoDist = 98 {
         name: "geodist", arity: -4, flags: READ,
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(1)", between_clusters: LOCAL,
+        syntax: "key member other-member [M | KM | FT | MI]",
         summary: "How far two members are from each other.",
     }
     GeoSearch = 99 {
@@ -30,6 +34,9 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N+log(M)) of N members in cells that cover what is asked for, M in the set",
         between_clusters: LOCAL,
+        syntax: "key (FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS radius | BYBOX \
+            width height) (M | KM | FT | MI) [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] \
+            [WITHDIST] [WITHHASH]",
         summary: "Members within a circle or a box, with COUNT, ANY, ASC, DESC, WITHCOORD, \
             WITHDIST and WITHHASH.",
     }
@@ -39,6 +46,9 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         events: Stored("geosearchstore"),
         complexity: "O(N+log(M)) of N members in cells that cover what is asked for, M in the set",
         between_clusters: STORES,
+        syntax: "destination source (FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS \
+            radius | BYBOX width height) (M | KM | FT | MI) [ASC | DESC] [COUNT count [ANY]] \
+            [STOREDIST]",
         summary: "Stores what GEOSEARCH returns, with places or, if STOREDIST, distances as \
             scores.",
     }
@@ -47,6 +57,9 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         place: Group, split: No, keys: AROUND, access: [READS, REPLACES], events: GeoRadius,
         complexity: "O(N+log(M)) of N members in cells that cover the circle, M in the set",
         between_clusters: STORES_IF_ASKED,
+        syntax: "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] \
+            [WITHHASH] [COUNT count [ANY]] [ASC | DESC] [STORE destination | STOREDIST \
+            destination]",
         summary: "Members within a circle around a place, or with STORE or STOREDIST a sorted set \
             of them; an old form of GEOSEARCH and GEOSEARCHSTORE.",
     }
@@ -55,6 +68,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         place: Group, split: No, keys: AROUND_MEMBER, access: [READS, REPLACES], events: GeoRadius,
         complexity: "O(N+log(M)) of N members in cells that cover the circle, M in the set",
         between_clusters: STORES_IF_ASKED,
+        syntax: "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT \
+            count [ANY]] [ASC | DESC] [STORE destination | STOREDIST destination]",
         summary: "Members within a circle around another one, or with STORE or STOREDIST a sorted \
             set of them; an old form of GEOSEARCH and GEOSEARCHSTORE.",
     }
@@ -63,6 +78,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N+log(M)) of N members in cells that cover the circle, M in the set",
         between_clusters: LOCAL,
+        syntax: "key longitude latitude radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] \
+            [WITHHASH] [COUNT count [ANY]] [ASC | DESC]",
         summary: "Members within a circle around a place; an old form of GEOSEARCH.",
     }
     GeoRadiusByMemberRo = 104 {
@@ -70,6 +87,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Geo {
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N+log(M)) of N members in cells that cover the circle, M in the set",
         between_clusters: LOCAL,
+        syntax: "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT \
+            count [ANY]] [ASC | DESC]",
         summary: "Members within a circle around another one; an old form of GEOSEARCH.",
     }
 }}}}

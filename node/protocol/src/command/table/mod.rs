@@ -14,6 +14,7 @@
 //! | `origin` | the [`Origin`] of the command | if Redis 7.0 lacks it |
 //! | `access` | a [`KeyAccess`] for each key; the last one repeats | if it has keys |
 //! | `events` | its keyspace notifications: see [`Events`] | if it has the flag `WRITE` |
+//! | `syntax` | its arguments, in the notation of `syntax` | if it takes any, and has no subcommands |
 
 mod bitmap;
 mod connection;
@@ -56,6 +57,7 @@ pub(crate) struct Row {
     /// Empty if the command has no keys, or if they are shard channels.
     pub(crate) access: &'static [KeyAccess],
     events: Option<Events>,
+    pub(super) syntax: Option<&'static str>,
 }
 
 impl Row {
@@ -93,6 +95,7 @@ macro_rules! table {
         $(access: [$($access:ident),+],)?
         $(events: $events:ident $(($event:literal))?,)?
         complexity: $complexity:expr, between_clusters: $between:expr,
+        $(syntax: $syntax:literal,)?
         summary: $summary:literal,
     })* })*) => {
         /// Names a command in code. A command with a [`LaterId`] shares that of a similar one.
@@ -136,6 +139,7 @@ macro_rules! table {
             origin: optional!($(Origin::$origin $(($major, $minor))?)?),
             access: &[$($(KeyAccess::$access),+)?],
             events: optional!($(Events::$events $(($event))?)?),
+            syntax: optional!($($syntax)?),
         },)*)*]);
 
         const _: () = {$($(

@@ -5,36 +5,42 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Scripting {
         name: "eval", arity: -3, flags: SCRIPT,
         place: Group, split: No, keys: SCRIPT, access: [MODIFIES],
         complexity: "that of the script", between_clusters: SCRIPTED,
+        syntax: "script numkeys [key]... [argument]...",
         summary: "Runs a Lua script atomically. It may use keys that it does not declare.",
     }
     EvalRo = 211 {
         name: "eval_ro", arity: -3, flags: SCRIPT_RO,
         place: Group, split: No, keys: SCRIPT, access: [READS],
         complexity: "that of the script", between_clusters: LOCAL,
+        syntax: "script numkeys [key]... [argument]...",
         summary: "EVAL for a script that only reads.",
     }
     EvalSha = 212 {
         name: "evalsha", arity: -3, flags: SCRIPT,
         place: Group, split: No, keys: SCRIPT, access: [MODIFIES],
         complexity: "that of the script", between_clusters: SCRIPTED,
+        syntax: "digest numkeys [key]... [argument]...",
         summary: "Runs a script that a node of this cluster has cached, by its SHA-1 digest.",
     }
     EvalShaRo = 213 {
         name: "evalsha_ro", arity: -3, flags: SCRIPT_RO,
         place: Group, split: No, keys: SCRIPT, access: [READS],
         complexity: "that of the script", between_clusters: LOCAL,
+        syntax: "digest numkeys [key]... [argument]...",
         summary: "EVALSHA for a script that only reads.",
     }
     Fcall = 214 {
         name: "fcall", arity: -3, flags: SCRIPT,
         place: Group, split: No, keys: SCRIPT, access: [MODIFIES],
         complexity: "that of the function", between_clusters: SCRIPTED,
+        syntax: "function numkeys [key]... [argument]...",
         summary: "Runs a function of the namespace atomically.",
     }
     FcallRo = 215 {
         name: "fcall_ro", arity: -3, flags: SCRIPT_RO,
         place: Group, split: No, keys: SCRIPT, access: [READS],
         complexity: "that of the function", between_clusters: LOCAL,
+        syntax: "function numkeys [key]... [argument]...",
         summary: "FCALL for a function with the flag no-writes.",
     }
     Script = 216 {

@@ -30,6 +30,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Server {
         name: "info", arity: -1, flags: ALWAYS,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: SERVER,
+        syntax: "[section]...",
         summary: "Facts and counters of this node, by section.",
     }
     Config = 237 {
@@ -80,6 +81,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Server {
         name: "bgsave", arity: -1, flags: SAVES,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: SERVER,
+        syntax: "[SCHEDULE]",
         summary: "The same as SAVE.",
     }
     LastSave = 248 {
@@ -92,6 +94,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Server {
         name: "lolwut", arity: -1, flags: READ_FAST,
         place: Connection, split: No, keys: NONE,
         complexity: "O(1)", between_clusters: SERVER,
+        syntax: "[VERSION version]",
         summary: "The version, without a drawing.",
     }
     Flotilla = 251 {

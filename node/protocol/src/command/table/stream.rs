@@ -7,30 +7,36 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         complexity: "O(1), and the cost of XTRIM if it trims",
         between_clusters: "entries are united and generated IDs never collide; of two equal \
             explicit IDs the later write wins",
+        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [(MAXLEN | MINID) [= | ~] threshold \
+            [LIMIT count]] (* | id) (field value)...",
         summary: "Appends an entry to a stream, and trims it if MAXLEN or MINID is given.",
     }
     Xrange = 171 {
         name: "xrange", arity: -4, flags: READ.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N) of N entries returned", between_clusters: LOCAL,
+        syntax: "key first-id last-id [COUNT count]",
         summary: "The entries in a range of IDs.",
     }
     XrevRange = 172 {
         name: "xrevrange", arity: -4, flags: READ.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N) of N entries returned", between_clusters: LOCAL,
+        syntax: "key last-id first-id [COUNT count]",
         summary: "The entries in a range of IDs, the newest first.",
     }
     Xlen = 173 {
         name: "xlen", arity: 2, flags: READ_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [INSPECTS],
         complexity: "O(1)", between_clusters: LOCAL,
+        syntax: "key",
         summary: "The number of entries in a stream.",
     }
     Xdel = 174 {
         name: "xdel", arity: -3, flags: WRITE_FAST.and(Flags::SHIPS_LEVEL_2),
         place: Group, split: No, keys: ONE, access: [REMOVES], events: ChangedIfCounted("xdel"),
         complexity: "O(1) for each ID", between_clusters: REMOVES_ENTRIES,
+        syntax: "key id...",
         summary: "Removes entries by ID.",
     }
     Xtrim = 175 {
@@ -39,6 +45,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         complexity: "O(N) of N entries removed; with MINID, DELREF or ACKED also of the groups \
             and the entries that they keep",
         between_clusters: REMOVES_ENTRIES,
+        syntax: "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
         summary: "Removes the oldest entries, by MAXLEN or MINID.",
     }
     XsetId = 176 {
@@ -47,6 +54,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         complexity: "O(1)",
         between_clusters: "the highest ID of any cluster counts, so it cannot lower one that \
             another cluster has recorded",
+        syntax: "key last-id [ENTRIESADDED count] [MAXDELETEDID id]",
         summary: "Sets a stream's last ID and counters.",
     }
     Xread = 177 {
@@ -55,12 +63,15 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         complexity: "O(N) of N entries returned",
         between_clusters: "misses an entry from another cluster that arrives below an ID it has \
             passed: write a stream in one cluster only",
+        syntax: "[COUNT count] [BLOCK milliseconds] STREAMS key... id...",
         summary: "The entries after given IDs in one or more streams; with BLOCK it waits for one.",
     }
     XreadGroup = 178 {
         name: "xreadgroup", arity: -7, flags: WAIT_MOVABLE.and(Flags::LEVEL_2),
         place: Group, split: No, keys: STREAMS, access: [READS], events: NewConsumer,
         complexity: "O(N) of N entries returned", between_clusters: AT_LEAST_ONCE,
+        syntax: "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM \
+            idle-milliseconds] [NOACK] STREAMS key... id...",
         summary: "Delivers a group's new entries to a consumer, or its pending ones again; with \
             BLOCK it waits for one.",
     }
@@ -75,6 +86,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         name: "xack", arity: -4, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [UPDATES], events: Silent,
         complexity: "O(1) for each ID", between_clusters: AT_LEAST_ONCE,
+        syntax: "key group id...",
         summary: "Acknowledges pending entries of a consumer group.",
     }
     Xpending = 181 {
@@ -82,18 +94,22 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         place: Group, split: No, keys: ONE, access: [READS],
         complexity: "O(N) of N pending entries examined, or of N consumers for the summary",
         between_clusters: LOCAL,
+        syntax: "key group [[IDLE milliseconds] first-id last-id count [consumer]]",
         summary: "The pending entries of a consumer group.",
     }
     Xclaim = 182 {
         name: "xclaim", arity: -6, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [MODIFIES], events: NewConsumer,
         complexity: "O(1) for each ID", between_clusters: AT_LEAST_ONCE,
+        syntax: "key group consumer idle-milliseconds id... [IDLE milliseconds] [TIME \
+            unix-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
         summary: "Moves pending entries to a consumer, by ID.",
     }
     XautoClaim = 183 {
         name: "xautoclaim", arity: -6, flags: WRITE_FAST.and(Flags::LEVEL_2),
         place: Group, split: No, keys: ONE, access: [POPS], events: NewConsumer,
         complexity: "O(COUNT)", between_clusters: AT_LEAST_ONCE,
+        syntax: "key group consumer idle-milliseconds first-id [COUNT count] [JUSTID]",
         summary: "Moves idle pending entries to a consumer, and returns a cursor.",
     }
     Xinfo = 184 {
@@ -107,6 +123,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         place: Group, split: No, keys: ONE, access: [REMOVES], events: StreamDelete,
         complexity: "O(1) for each ID; with DELREF or ACKED O(N) of N groups",
         between_clusters: REMOVES_ENTRIES,
+        syntax: "key [KEEPREF | DELREF | ACKED] IDS count id...",
         summary: "Removes entries by ID, with KEEPREF, DELREF or ACKED for consumer groups.",
     }
     Xdel as XackDel = 256 {
@@ -114,6 +131,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Stream {
         place: Group, split: No, keys: ONE, access: [UPDATES_AND_REMOVES], events: StreamDelete,
         complexity: "O(1) for each ID; with DELREF or ACKED O(N) of N groups",
         between_clusters: REMOVES_ENTRIES,
+        syntax: "key group [KEEPREF | DELREF | ACKED] IDS count id...",
         summary: "Acknowledges pending entries, and removes them as XDELEX does.",
     }
 }}}}

@@ -26,6 +26,7 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Transaction
         place: Transaction, split: No, keys: ALL, access: [INSPECTS],
         complexity: "O(1) for each key",
         between_clusters: "notices what this cluster merges, not writes still in flight",
+        syntax: "key...",
         summary: "Makes EXEC return nil if one of the keys changes before it.",
     }
     Unwatch = 198 {
@@ -39,6 +40,8 @@ macro_rules! rows { ($($collected:tt)*) => { table! { $($collected)* Transaction
         name: "txn", arity: -5, flags: WRITE, origin: Extension,
         place: Transaction, split: No, keys: SECOND, access: [READS], events: Silent,
         complexity: "that of the commands", between_clusters: ONE_UNIT,
+        syntax: "(IF key (EXISTS | NOTEXISTS | (EQ | NE | GT | GE | LT | LE) value))... THEN \
+            [count word...]... [ELSE [count word...]...]",
         summary: "TXN IF key EXISTS, NOTEXISTS, or EQ, NE, GT, GE, LT or LE value [IF ...] THEN [n \
             command ...] [ELSE [n command ...]]: executes one list of commands or the other, all \
             or nothing. n is the number of words of the command after it.",
