@@ -24,7 +24,7 @@ impl Ms {
 
 /// The text is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is not a duration: write a number and us, ms, s or m, as in \"60ms\"")]
+#[error("`{0}` is not a duration: write a number and us, ms, s, m, h or d, as in \"60ms\"")]
 pub struct DurationError(String);
 
 impl DurationError {

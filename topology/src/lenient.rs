@@ -145,6 +145,14 @@ pub fn duration<'de, D: Deserializer<'de>, T: From<Duration>>(from: D) -> Result
     Duration::try_from_secs_f64(ms.ms() / 1000.0).map(T::from).map_err(D::Error::custom)
 }
 
+/// A [`duration`], or `"never"`.
+pub fn duration_or_never<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    match Value::deserialize(from)? {
+        Value::String(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
+        other => duration(other).map_err(|error| D::Error::custom(error.message())),
+    }
+}
+
 /// A boolean.
 pub fn flag<'de, D: Deserializer<'de>, T: DeserializeOwned>(from: D) -> Result<T, D::Error> {
     rewritten(from, |value| {

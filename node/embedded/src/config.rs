@@ -120,7 +120,7 @@ pub struct Config {
     #[serde(default, deserialize_with = "lenient::flag")]
     pub sentinel_lists_candidates: bool,
     /// A home's Sentinel port answers `-IDONTKNOW` after this long in `s_down`.
-    #[serde(default, deserialize_with = "lenient::duration")]
+    #[serde(default, deserialize_with = "lenient::duration_or_never")]
     pub sentinel_abstains_after: Option<Duration>,
     /// Only the Sentinel port answers `SENTINEL`.
     #[serde(default, deserialize_with = "lenient::flag")]

@@ -164,6 +164,10 @@ mod tests {
         for line in ["sentinel_lists_candidates = true", "sentinel_abstains_after = '10s'"] {
             assert!(options(line).unwrap_err().contains("needs sentinel_"));
         }
+        assert_eq!(options("sentinel_abstains_after = 'Never'"), Ok(None));
+        for line in ["keep_before_rewind = 24", "sentinel_abstains_after = 'soon'"] {
+            assert!(options(line).unwrap_err().contains("s, m, h or d"), "{line}");
+        }
         assert!(options("sentinel_replica_port = 0").unwrap_err().contains("needs sentinel_port"));
         assert!(options("cluster_port_key = 'all'").unwrap_err().contains("`cluster_port_keys`"));
         assert!(load(&format!("{TYPED}cluster_port_keys = 'all'")).is_err());

@@ -131,8 +131,8 @@ pub struct Options {
     /// Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]
     pub sentinel_lists_candidates: bool,
-    /// A home's Sentinel port answers `-IDONTKNOW` after this long in `s_down`. Default: never.
-    #[serde(deserialize_with = "lenient::duration")]
+    /// A home's Sentinel port answers `-IDONTKNOW` after this long in `s_down`. Default: `"never"`.
+    #[serde(deserialize_with = "lenient::duration_or_never")]
     pub sentinel_abstains_after: Option<Duration>,
     /// Only the Sentinel port answers `SENTINEL`. Default: `false`.
     #[serde(deserialize_with = "lenient::flag")]

@@ -89,7 +89,7 @@ fn everything_wrong_is_told_at_once() {
     let expected = r#"line 1: mode "fast" does not exist: write "async" or "stretched", or leave mode out to have it selected
 line 2: a region cannot be named "link", which is a keyword in `survive`: give it another name
 line 2: region eu is already on line 2: change or delete one of the two
-line 4: rpo cannot be read: `soon` is not a duration: write a number and us, ms, s or m, as in "60ms"
+line 4: rpo cannot be read: `soon` is not a duration: write a number and us, ms, s, m, h or d, as in "60ms"
 line 5: loss "mars" is unknown: declare it, or use one of a, b, datacenter, eu, link, region
 line 8: region "us" is unknown: declare it, or use one of eu, link
 line 10: datacenter a is already on line 7: change or delete one of the two
@@ -98,7 +98,7 @@ line 13: datacenter without a name: add name = "..."
 line 16: datacenter b has no cluster: add it to a cluster's datacenters, give it a cluster, or delete it
 line 16: the round trip time between a and b is missing: add [[rtt]] with between = ["a", "b"] and rtt = "..."
 line 18: datacenter "x" is unknown: declare it, or use one of a, b
-line 19: the round trip time cannot be read: `5` is not a duration: write a number and us, ms, s or m, as in "60ms"
+line 19: the round trip time cannot be read: `5` is not a duration: write a number and us, ms, s, m, h or d, as in "60ms"
 line 20: a pair of datacenters without a round trip time: add rtt = "60ms", as measured
 line 20: a round trip time between 1 datacenters: write between = ["...", "..."] with two names
 line 23: a round trip time from a to itself: name two datacenters, or delete it
