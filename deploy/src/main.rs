@@ -53,6 +53,9 @@ fn main() -> ExitCode {
         Kind::Server => abort_on_panic(),
         Kind::Command => exit_on_closed_stdout(),
     }
+    if cli.is_dry_run {
+        admin::dry_run::announce();
+    }
     let outcome = logging::start(&cli.log, cli.command.kind()).and_then(|()| cli.command.run());
     outcome.unwrap_or_else(|error| {
         eprintln!("flotilla: {}", exit::in_a_line(&error));

@@ -32,6 +32,40 @@ pub struct ClusterArgs {
     pd: Vec<String>,
 }
 
+/// Arguments of commands that list something of all clusters, or of one.
+#[derive(Debug, Clone, Args)]
+pub struct Selection {
+    #[command(flatten)]
+    place: ClusterArgs,
+    /// Show only this cluster, by name or id.
+    #[arg(long, value_name = "CLUSTER")]
+    cluster: Option<String>,
+}
+
+impl Selection {
+    /// The clusters to ask. With `--pd`, their names are unknown until they have answered.
+    pub fn clusters(&self) -> anyhow::Result<Vec<Known>> {
+        let mut known = self.place.clusters()?;
+        if let Some(at) = known.iter().position(|one| Some(&one.name) == self.cluster.as_ref()) {
+            known = vec![known.swap_remove(at)];
+        }
+        Ok(known)
+    }
+
+    /// Asks these clusters, and keeps the answers that are to be shown.
+    pub async fn ask(&self, known: Vec<Known>) -> anyhow::Result<Answers> {
+        let mut answers = ask_all(known).await;
+        answers.check_cluster(self.cluster.as_deref())?;
+        answers.keep_only(self.cluster.as_deref());
+        Ok(answers)
+    }
+
+    /// Asks once.
+    pub fn answers(&self) -> anyhow::Result<Answers> {
+        crate::serve::block_on(self.ask(self.clusters()?))
+    }
+}
+
 /// A cluster to ask.
 #[derive(Debug, Clone)]
 pub struct Known {
@@ -98,6 +132,12 @@ pub struct ClusterReport {
 }
 
 impl ClusterReport {
+    /// Whether `--cluster` is absent, or has this cluster's name or id.
+    pub fn is_shown(&self, only: Option<&str>) -> bool {
+        let map = &self.status.map;
+        only.is_none_or(|word| word == map.name || word.parse::<u8>() == Ok(map.cluster.0))
+    }
+
     /// Reads a status with problems again with the certificate, as the HTTP port names no keys.
     pub async fn add_key_names(&mut self) {
         let Known { http, rpc: Some(pds), hints, .. } = &self.known else { return };
@@ -130,6 +170,23 @@ impl Answers {
         match self.silent.into_iter().next() {
             Some(line) => Err(Exit::error(exit::CANNOT_CONNECT, line)),
             None => Ok(self.reports),
+        }
+    }
+
+    /// Fails if `--cluster` names none of the clusters, although all have answered.
+    pub fn check_cluster(&self, only: Option<&str>) -> anyhow::Result<()> {
+        let may_exist = !self.silent.is_empty() || self.reports.iter().any(|it| it.is_shown(only));
+        let Some(name) = only.filter(|_| !may_exist) else { return Ok(()) };
+        let names = self.reports.iter().map(|one| one.status.map.name.as_str());
+        let names = Vec::from_iter(names).join(", ");
+        Err(Exit::usage(format!("there is no cluster `{name}`; known clusters: {names}")))
+    }
+
+    /// Drops the other clusters, once the one of `--cluster` has answered.
+    pub fn keep_only(&mut self, only: Option<&str>) {
+        self.reports.retain(|one| one.is_shown(only));
+        if only.is_some() && !self.reports.is_empty() {
+            self.silent.clear();
         }
     }
 

@@ -7,7 +7,7 @@
 mod force_recover;
 mod ok_to_stop;
 
-use crate::admin::find::{self, ClusterArgs};
+use crate::admin::find::Selection;
 use crate::admin::operations::{Submission, submit};
 use crate::admin::pds::{self, Operator};
 use crate::admin::table::columns;
@@ -51,7 +51,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: ClusterArgs,
+    place: Selection,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -226,8 +226,7 @@ fn pds(status: &ClusterStatus) -> impl Iterator<Item = &MemberHealth> {
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let known = args.place.clusters()?;
-    let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
+    let answers = args.place.answers()?;
     let all: Vec<&ClusterStatus> = answers.reports.iter().map(|one| &one.status.cluster).collect();
     if args.json {
         let of = |status: &&ClusterStatus| {

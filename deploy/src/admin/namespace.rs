@@ -10,9 +10,11 @@ pub mod logs;
 pub mod size;
 mod split;
 
-use crate::admin::find::{self, ClusterArgs};
+use crate::admin::dry_run;
+use crate::admin::find::Selection;
 use crate::admin::namespace::apply::PARTITIONS_DEFAULT;
-use crate::admin::operations::{Submission, submit};
+use crate::admin::namespace::everywhere::{Everywhere, namespaces};
+use crate::admin::operations::{Submission, Submitted};
 use crate::admin::pds::{self, Operator};
 use crate::admin::questions;
 use crate::admin::regions::home;
@@ -105,7 +107,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: ClusterArgs,
+    place: Selection,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -157,10 +159,8 @@ struct CreateArgs {
     /// every cluster, or pass --all-clusters.
     #[arg(long, value_name = "CLUSTER")]
     home: Option<String>,
-    /// Create it in every cluster of the state file. Exits with 6 if some are unreachable: repeat
-    /// the command when they are back.
-    #[arg(long, conflicts_with_all = ["cluster", "pd_rpc"])]
-    all_clusters: bool,
+    #[command(flatten)]
+    everywhere: Everywhere,
     #[command(flatten)]
     operator: Operator,
 }
@@ -168,19 +168,20 @@ struct CreateArgs {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("setting").required(true).multiple(true))]
 struct AlterArgs {
-    /// Name of the namespace.
+    /// Name of the namespace, or databases such as `0` or `0-15`.
     name: String,
     /// Replicas of each group: 1, 3 or 5.
     #[arg(long, group = "setting")]
     replicas: Option<u8>,
     /// The only datacenters that may hold replicas, separated by commas.
     #[arg(long, group = "setting", value_delimiter = ',', value_name = "NAMES")]
+    #[arg(conflicts_with = "all_clusters")]
     datacenters: Option<Vec<String>>,
     /// Allow replicas in all datacenters.
     #[arg(long, group = "setting", conflicts_with = "datacenters")]
     all_datacenters: bool,
     /// The datacenter that should hold the leaders.
-    #[arg(long, group = "setting", value_name = "NAME")]
+    #[arg(long, group = "setting", value_name = "NAME", conflicts_with = "all_clusters")]
     leader_datacenter: Option<String>,
     /// Spread the leaders over all datacenters.
     #[arg(long, group = "setting", conflicts_with = "leader_datacenter")]
@@ -197,38 +198,46 @@ struct AlterArgs {
     #[arg(long, group = "setting", hide = true)]
     partitions: Option<u32>,
     #[command(flatten)]
+    everywhere: Everywhere,
+    #[command(flatten)]
     submission: Submission,
 }
 
 #[derive(Debug, Args)]
 struct SyncArgs {
-    /// Names of the namespaces.
+    /// Names of the namespaces, or databases such as `0-15`.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Merge a restored copy with another cluster's keys.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
+    everywhere: Everywhere,
+    #[command(flatten)]
     operator: Operator,
 }
 
 #[derive(Debug, Args)]
 struct ColocateArgs {
-    /// Name of the namespace.
+    /// Name of the namespace, or databases such as `0` or `0-15`.
     name: String,
     /// End the colocation.
     #[arg(long)]
     off: bool,
+    #[command(flatten)]
+    everywhere: Everywhere,
     #[command(flatten)]
     operator: Operator,
 }
 
 #[derive(Debug, Args)]
 struct PublishArgs {
-    /// Name of the namespace.
+    /// Name of the namespace, or databases such as `0` or `0-15`.
     name: String,
     /// Where published messages are delivered.
     scope: Scope,
+    #[command(flatten)]
+    everywhere: Everywhere,
     #[command(flatten)]
     operator: Operator,
 }
@@ -282,34 +291,58 @@ pub fn run(args: NamespaceArgs) -> anyhow::Result<ExitCode> {
         Command::Snapshot(args) => logs::run(&args, LogAction::Snapshot),
         Command::PurgeLog(args) => logs::run(&args, LogAction::Purge),
         Command::Home(args) => home::assign(args),
-        Command::Sync(SyncArgs { names, force, operator }) => {
-            for name in names.iter().filter(|_| !force) {
-                serve::block_on(sync_guard::check(&operator, name))?;
-            }
-            for name in names {
-                change(&operator, PdRequest::SyncNamespace { name, dry_run: operator.dry_run })?;
-            }
-            eprintln!("warning: {GROUPS_WARNING}");
-            Ok(ExitCode::SUCCESS)
+        Command::Sync(args) => sync(&args),
+        Command::Colocate(ColocateArgs { name, off, everywhere, operator }) => {
+            configure((&operator, &everywhere), name, (Some(!off), None))
         }
-        Command::Colocate(ColocateArgs { name, off, operator }) => {
-            let (colocated, publish, dry_run) = (Some(!off), None, operator.dry_run);
-            change(&operator, PdRequest::ConfigureNamespace { name, colocated, publish, dry_run })
-        }
-        Command::Publish(PublishArgs { name, scope, operator }) => {
-            let (colocated, publish, dry_run) = (None, Some(scope.into()), operator.dry_run);
-            change(&operator, PdRequest::ConfigureNamespace { name, colocated, publish, dry_run })
+        Command::Publish(PublishArgs { name, scope, everywhere, operator }) => {
+            configure((&operator, &everywhere), name, (None, Some(scope.into())))
         }
     }
 }
 
-/// Sends a request that PD answers with a plan, and prints the plan.
-fn change(operator: &Operator, request: PdRequest) -> anyhow::Result<ExitCode> {
-    let (pds, hints) = operator.find(None)?;
-    let asked = serve::block_on(pds.operate(request));
-    let (lines, done) = asked.map_err(|error| hints.complete_error(error))?;
-    pds::print_plan(&hints.complete_all(&lines), done);
+/// Sends the requests for each cluster, which PD answers with plans, and prints the plans.
+fn change(
+    (operator, everywhere): (&Operator, &Everywhere),
+    requests: impl Fn(&Operator) -> anyhow::Result<Vec<PdRequest>>,
+) -> anyhow::Result<ExitCode> {
+    everywhere.for_each(operator, "changed", |operator, prefix| {
+        let (pds, hints) = operator.find(None)?;
+        for request in requests(operator)? {
+            let asked = serve::block_on(pds.operate(request));
+            let (lines, _) = asked.map_err(|error| hints.complete_error(error))?;
+            hints.complete_all(&lines).iter().for_each(|line| println!("{prefix}{line}"));
+        }
+        Ok(())
+    })?;
+    if operator.dry_run {
+        dry_run::conclude();
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn sync(args: &SyncArgs) -> anyhow::Result<ExitCode> {
+    let code = change((&args.operator, &args.everywhere), |operator| {
+        let (names, dry_run) = (namespaces(operator, &args.names)?, operator.dry_run);
+        for name in names.iter().filter(|_| !args.force) {
+            serve::block_on(sync_guard::check(operator, name))?;
+        }
+        Ok(names.into_iter().map(|name| PdRequest::SyncNamespace { name, dry_run }).collect())
+    })?;
+    eprintln!("warning: {GROUPS_WARNING}");
+    Ok(code)
+}
+
+fn configure(
+    clusters: (&Operator, &Everywhere),
+    word: String,
+    (colocated, publish): (Option<bool>, Option<PublishScope>),
+) -> anyhow::Result<ExitCode> {
+    let (words, dry_run) = ([word], clusters.0.dry_run);
+    let request = |name| PdRequest::ConfigureNamespace { name, colocated, publish, dry_run };
+    change(clusters, |operator| {
+        Ok(namespaces(operator, &words)?.into_iter().map(request).collect())
+    })
 }
 
 fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
@@ -320,17 +353,23 @@ fn alter(args: AlterArgs) -> anyhow::Result<ExitCode> {
             args.name
         )));
     }
-    if let Some(max_size) = args.max_size {
-        return size::alter(&args.submission, &args.name, max_size);
-    }
     let datacenters = args.datacenters.or(args.all_datacenters.then(Vec::new));
-    let request = ScheduleRequest::Alter {
-        namespace: args.name,
+    let leader_datacenter = args.leader_datacenter.or(args.any_leader_datacenter.then(String::new));
+    let request = |namespace| ScheduleRequest::Alter {
+        namespace,
         replicas: args.replicas,
-        datacenters: datacenters.map(|names| names.into_iter().collect()),
-        leader_datacenter: args.leader_datacenter.or(args.any_leader_datacenter.then(String::new)),
+        datacenters: datacenters.clone().map(|names| names.into_iter().collect()),
+        leader_datacenter: leader_datacenter.clone(),
     };
-    submit(&args.submission, request)
+    let (words, mut submitted) = ([args.name], Submitted::new(&args.submission));
+    let result = args.everywhere.for_each(&args.submission.operator, "altered", |at, prefix| {
+        let names = namespaces(at, &words)?;
+        match args.max_size {
+            Some(max_size) => size::alter(&mut submitted, (at, prefix), &names, max_size),
+            None => submitted.schedule((at, prefix), names.into_iter().map(request)),
+        }
+    });
+    submitted.finish(result)
 }
 
 /// A namespace's placement in words; empty if it has none.
@@ -364,7 +403,7 @@ impl CreateArgs {
 
 fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = args.options()?;
-    let CreateArgs { name, partitions, replicas, home, all_clusters, operator, .. } = args;
+    let CreateArgs { name, partitions, replicas, home, everywhere, operator, .. } = args;
     if operator.dry_run {
         return Err(Exit::usage(format!(
             "`namespace create` has no dry run: undo it with `flotilla namespace drop {name}`"
@@ -380,19 +419,17 @@ fn create(args: CreateArgs) -> anyhow::Result<ExitCode> {
         false => None,
     };
     let request = apply::creation(spec, options, home.clone());
-    if all_clusters {
-        let clusters = pds::clusters(operator.state())?;
-        let describe = |answer| created(answer, options);
-        return serve::block_on(everywhere::create(&clusters, &request, describe));
-    }
-    let (pds, hints) = operator.find(None)?;
-    let answer = serve::block_on(pds.call(request));
-    println!("{}", created(answer.map_err(|error| hints.complete_error(error))?, options)?);
-    if let Some(next) = next {
-        println!("{}", hints.complete(next));
-    } else if let Some(home) = home {
-        println!("`{home}` accepts writes once every linked cluster has the namespace");
-    }
+    everywhere.for_each(&operator, "created", |operator, prefix| {
+        let (pds, hints) = operator.find(None)?;
+        let answer = serve::block_on(pds.call(request.clone()));
+        println!("{prefix}{}", created(answer.map_err(|it| hints.complete_error(it))?, options)?);
+        if let Some(next) = next {
+            println!("{}", hints.complete(next));
+        } else if let Some(home) = home.as_ref().filter(|_| !everywhere.all_clusters) {
+            println!("`{home}` accepts writes once every linked cluster has the namespace");
+        }
+        Ok(())
+    })?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -418,7 +455,9 @@ fn drop_it(args: DropArgs) -> anyhow::Result<ExitCode> {
     let (pds, _) = operator.find(None)?;
     let status = serve::block_on(pds.status())?;
     let Some(mut lines) = what_goes(&status.map, &name) else {
-        println!("there is no namespace `{name}`: nothing changes");
+        // A number deletes nothing, unlike in the other subcommands.
+        let hint = if name == "0" { "; database 0 is called `default`" } else { "" };
+        println!("there is no namespace `{name}`: nothing changes{hint}");
         return Ok(ExitCode::SUCCESS);
     };
     let listed = status.synced(&name).and_then(|_| operator.listed());
@@ -458,8 +497,7 @@ fn what_goes(map: &ClusterMap, name: &str) -> Option<Vec<String>> {
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let known = args.place.clusters()?;
-    let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
+    let answers = args.place.answers()?;
     let all: Vec<&Status> = answers.reports.iter().map(|one| &one.status).collect();
     if args.json {
         let of = |status: &&Status| {
@@ -591,6 +629,7 @@ mod tests {
             "split jobs --partitions 4 --yes --force --json --state s.json --cluster east",
             "split jobs --cancel --dry-run",
             "alter jobs --partitions 4",
+            "alter 0-15 --replicas 3 --all-clusters",
             "drop jobs --state s.json",
             "drop jobs --yes --state s.json --cluster east",
         ] {
@@ -609,6 +648,7 @@ mod tests {
             "split jobs --partitions 4 --yes --dry-run",
             "unsync jobs --state s.json",
             "alter jobs --state s.json",
+            "alter jobs --datacenters a,b,c --all-clusters",
             "alter jobs --max-size 50 --state s.json",
             "alter jobs --max-size 50GiB --replicas 5 --state s.json",
             "create jobs --max-size -1GiB --state s.json",

@@ -6,9 +6,9 @@
 mod settle;
 mod submit;
 
-pub use submit::{Submission, submit};
+pub use submit::{Submission, Submitted, submit};
 
-use crate::admin::find::{self, Answers, ClusterArgs, Known};
+use crate::admin::find::{Answers, Known, Selection};
 use crate::admin::table::columns;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
@@ -32,10 +32,7 @@ pub struct OperationsArgs {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    place: ClusterArgs,
-    /// Only this cluster.
-    #[arg(long, value_name = "NAME")]
-    cluster: Option<String>,
+    place: Selection,
     /// Wait until no operation is running or due. A dead node is not due before
     /// `schedule.replace_after`.
     #[arg(long)]
@@ -105,19 +102,8 @@ pub fn run(args: OperationsArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn list(args: &OperationsArgs) -> anyhow::Result<ExitCode> {
-    let mut known = args.place.clusters()?;
-    // With --pd, the clusters' names are not known before their PDs have answered.
-    if let Some(name) = args.cluster.as_ref().filter(|it| known.iter().any(|one| one.name == **it))
-    {
-        known.retain(|one| one.name == *name);
-    }
-    let answers = serve::block_on(async { Ok(poll(args, &known).await) })?;
-    let all = listed(args, &answers);
-    if let Some(name) =
-        args.cluster.as_ref().filter(|_| all.is_empty() && answers.silent.is_empty())
-    {
-        return Err(Exit::usage(format!("there is no cluster `{name}`")));
-    }
+    let answers = serve::block_on(poll(args, &args.place.clusters()?))?;
+    let all = listed(&answers);
     if args.json {
         println!("{}", serde_json::to_string_pretty(&all)?);
     } else if !all.is_empty() {
@@ -130,22 +116,22 @@ fn list(args: &OperationsArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Asks the clusters once, or with `--wait` until they are idle or the time is up.
-async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
+async fn poll(args: &OperationsArgs, known: &[Known]) -> anyhow::Result<Answers> {
     let progress = args.wait.then(|| Progress::start("operations", "steps"));
     let (began, mut heard) = (Instant::now(), Instant::now());
     loop {
-        let answers = find::ask_all(known.to_vec()).await;
-        let Some(progress) = &progress else { return answers };
-        let all = listed(args, &answers);
+        let answers = args.place.ask(known.to_vec()).await?;
+        let Some(progress) = &progress else { return Ok(answers) };
+        let all = listed(&answers);
         if answers.silent.is_empty() {
             heard = Instant::now();
             if all.iter().all(|one| one.schedule.is_idle()) {
                 settle::settle(known, began, args.timeout).await;
-                return answers;
+                return Ok(answers);
             }
         }
         if heard.elapsed() >= SILENCE_MAX || args.timeout.is_some_and(|it| began.elapsed() >= it) {
-            return answers;
+            return Ok(answers);
         }
         let active: Vec<&Operation> = all.iter().flat_map(|one| one.schedule.active()).collect();
         if let Some(first) = active.iter().min_by_key(|it| it.detail.is_empty()) {
@@ -158,15 +144,13 @@ async fn poll(args: &OperationsArgs, known: &[Known]) -> Answers {
     }
 }
 
-fn listed(args: &OperationsArgs, answers: &Answers) -> Vec<Listed> {
+fn listed(answers: &Answers) -> Vec<Listed> {
     let statuses = answers.reports.iter().map(|one| &one.status.cluster);
-    let chosen =
-        statuses.filter(|it| args.cluster.as_ref().is_none_or(|name| it.map.name == *name));
     let of = |status: &ClusterStatus| Listed {
         cluster: status.map.name.clone(),
         schedule: status.schedule().cloned().unwrap_or_default(),
     };
-    chosen.map(of).collect()
+    statuses.map(of).collect()
 }
 
 fn table(all: &[Listed]) -> String {

@@ -1,5 +1,6 @@
 //! How operator commands find the PDs from their flags.
 
+use crate::admin::dry_run;
 use crate::admin::hints::Hints;
 use crate::admin::state::{ClusterState, StateFile};
 use crate::exit::Exit;
@@ -9,7 +10,7 @@ use flotilla_procedures::clusters::{Clusters, Listed, Pds};
 use std::path::PathBuf;
 
 /// How to reach and authenticate to the PD of the cluster to change (for a link, the sender).
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct Operator {
     /// Print what would happen without changing anything.
     #[arg(long)]
@@ -85,9 +86,12 @@ fn clusters_in(file: &StateFile) -> Clusters {
 
 /// Prints what an operation does, or would do.
 pub fn print_plan(lines: &[String], done: bool) {
+    if !done {
+        dry_run::announce();
+    }
     lines.iter().for_each(|line| println!("{line}"));
     if !done {
-        println!("dry run: nothing was done");
+        dry_run::conclude();
     }
 }
 
@@ -95,6 +99,11 @@ impl Operator {
     /// The file of `--state`.
     pub fn state(&self) -> Option<&PathBuf> {
         self.state.as_ref()
+    }
+
+    /// The same options for another cluster of the state file.
+    pub fn of_cluster(&self, name: &str) -> Operator {
+        Operator { cluster: Some(name.to_owned()), ..self.clone() }
     }
 
     /// All clusters of the state file, unless the cluster was chosen without one.

@@ -15,7 +15,8 @@ pub const APPLY_CUT_OFF: Question = Write;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use clap::{Command, CommandFactory};
+    use crate::cli::siblings::runnable;
+    use clap::CommandFactory;
     use flotilla_procedures::questions::{FAILOVER, REWIND, SWITCHOVER};
 
     const ASKING: &[(&str, &[Question])] = &[
@@ -59,23 +60,12 @@ mod tests {
         ("demo, demo-ctl, chaos, simulate, fuzz, bench", "a test tool"),
     ];
 
-    /// The words of every subcommand that can run.
-    fn runnable(parent: &Command) -> Vec<String> {
-        let mut all = Vec::new();
-        for command in parent.get_subcommands() {
-            let name = command.get_name();
-            all.extend((!command.is_subcommand_required_set()).then(|| name.to_owned()));
-            all.extend(runnable(command).iter().map(|rest| format!("{name} {rest}")));
-        }
-        all
-    }
-
     #[test]
     fn every_subcommand_asks_a_question_or_is_harmless_for_a_reason() {
         let asking = ASKING.iter().filter(|row| !row.1.is_empty()).map(|row| row.0);
         let harmless = HARMLESS.iter().filter(|row| !row.1.is_empty()).map(|row| row.0);
         let mut listed = Vec::from_iter(asking.chain(harmless).flat_map(|names| names.split(", ")));
-        for name in runnable(&crate::cli::Cli::command()) {
+        for (name, _) in runnable(&crate::cli::Cli::command()) {
             let at = listed.iter().position(|it| *it == name);
             listed.remove(at.unwrap_or_else(|| panic!("add `{name}` to ASKING or HARMLESS")));
         }

@@ -52,28 +52,20 @@ pub struct StatusArgs {
 pub fn run(args: StatusArgs) -> anyhow::Result<ExitCode> {
     let known = args.place.clusters()?;
     let only = args.cluster.as_deref();
-    let is_final = |answers: &Answers| is_healthy(answers, only) || is_unknown(answers, only);
+    let is_final = |all: &Answers| is_healthy(all, only) || all.check_cluster(only).is_err();
     let (answers, overall, failover, transfers) = serve::block_on(async {
         let mut answers = match args.wait {
             true => fresh::wait_until(&known, args.timeout, is_final).await,
             false => find::ask_all(known.clone()).await,
         };
-        if let Some(name) = only.filter(|_| is_unknown(&answers, only)) {
-            let names = answers.reports.iter().map(|one| one.status.map.name.as_str());
-            let names = Vec::from_iter(names).join(", ");
-            let line = format!("there is no cluster `{name}`; known clusters: {names}");
-            return Err(exit::Exit::usage(line));
-        }
+        answers.check_cluster(only)?;
         join_all(answers.reports.iter_mut().map(ClusterReport::add_key_names)).await;
         let overall = Overall::of(&answers, &known, only);
-        answers.reports.retain(|one| is_shown(one, only));
-        if only.is_some() && !answers.reports.is_empty() {
-            answers.silent.clear();
-        }
+        answers.keep_only(only);
         let failover = join_all(answers.reports.iter().map(homes::status_of)).await;
         let transfers =
             join_all(answers.reports.iter().map(|one| transfers::of(&one.status))).await;
-        Ok((answers, overall, failover, transfers))
+        anyhow::Ok((answers, overall, failover, transfers))
     })?;
     let (reports, healthy) = (&answers.reports, overall.healthy);
     if args.json {
@@ -117,18 +109,8 @@ impl Overall {
     }
 }
 
-fn is_shown(one: &ClusterReport, only: Option<&str>) -> bool {
-    let map = &one.status.map;
-    only.is_none_or(|word| word == map.name || word.parse::<u8>() == Ok(map.cluster.0))
-}
-
-/// Whether `--cluster` names none of the clusters, although all have answered.
-fn is_unknown(answers: &Answers, only: Option<&str>) -> bool {
-    answers.silent.is_empty() && !answers.reports.iter().any(|one| is_shown(one, only))
-}
-
 fn is_healthy(answers: &Answers, only: Option<&str>) -> bool {
-    let shown = Vec::from_iter(answers.reports.iter().filter(|one| is_shown(one, only)));
+    let shown = Vec::from_iter(answers.reports.iter().filter(|one| one.is_shown(only)));
     let is_complete = if only.is_some() { !shown.is_empty() } else { answers.silent.is_empty() };
     is_complete
         && shown.iter().all(|one| one.status.problems.is_empty())

@@ -4,6 +4,8 @@ mod help;
 mod lenient;
 #[cfg(all(test, feature = "lab"))]
 mod reference;
+#[cfg(test)]
+pub mod siblings;
 
 use crate::admin::operations;
 use crate::admin::regions::home;
@@ -32,6 +34,9 @@ pub struct Cli {
     pub log: LogArgs,
     #[command(subcommand)]
     pub command: Command,
+    /// The output is the text of a dry run.
+    #[arg(skip)]
+    pub is_dry_run: bool,
 }
 
 const EXIT_CODES: &str = "\
@@ -46,7 +51,8 @@ impl Cli {
         // Formatting the help of all commands takes longer than most of them.
         let with_help = |_| help::grouped(command()).get_matches();
         let matches = command().try_get_matches().unwrap_or_else(with_help);
-        Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+        let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        Cli { is_dry_run: crate::admin::dry_run::is_requested(&matches), ..cli }
     }
 }
 

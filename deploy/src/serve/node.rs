@@ -52,6 +52,9 @@ pub struct NodeArgs {
     #[arg(long, requires = "standalone", conflicts_with = "config",
         value_parser = clap::value_parser!(u16).range(1..))]
     sentinel_port: Option<u16>,
+    /// The version that a standalone node reports, for clients that insist on one. Default: 7.2.4.
+    #[arg(long, value_name = "X.Y.Z", requires = "standalone", conflicts_with = "config")]
+    redis_version: Option<String>,
     #[command(flatten)]
     bind: bind::BindArgs,
     #[command(flatten)]
@@ -72,6 +75,7 @@ pub fn run(args: NodeArgs, other_copies: repair::OtherCopies) -> anyhow::Result<
             let config = Config { partitions: args.partitions, api, ..config };
             let mut settings = args.bind.apply(config);
             settings.options.sentinel_port = args.sentinel_port;
+            settings.options.redis_version = args.redis_version;
             (settings, true)
         }
         (None, None) => return Err(Exit::usage("pass --config, or --standalone and --dir")),

@@ -11,6 +11,7 @@ mod events;
 mod hints;
 pub mod import;
 mod monitoring;
+mod siblings;
 mod status;
 mod top;
 mod usage;

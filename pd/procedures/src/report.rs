@@ -35,6 +35,9 @@ pub struct Report {
     pub changed: bool,
     /// Nothing may be changed.
     pub dry_run: bool,
+    /// The procedure also sets a failover policy, so it may change something where no home moves.
+    #[serde(skip)]
+    pub sets_policy: bool,
     /// The homes that were moved, or were in place already.
     pub(crate) namespaces: Vec<Moved>,
     /// The clusters that a failover fenced.

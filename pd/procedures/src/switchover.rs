@@ -76,6 +76,7 @@ pub async fn execute(
     for Move { moved, home, failed_over_from, is_done } in moves {
         let Moved { namespace, from, to, epoch } = &moved;
         report.say(match from {
+            _ if is_done && report.sets_policy => format!("`{to}` stays the home of `{namespace}`"),
             _ if is_done => format!("`{to}` is the home of `{namespace}` already: nothing changes"),
             Some(from) if from == to => format!("`{namespace}` is on its way to `{to}`: resuming"),
             Some(from) => format!("`{namespace}` moves from `{from}` to `{to}` (epoch {epoch})"),

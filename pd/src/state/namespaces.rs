@@ -179,7 +179,7 @@ impl State {
             let record = self.durable_mut().namespaces.get_mut(&info.id);
             record.expect("it was found just above").info.options = options;
         }
-        let mut lines = what_options_mean(&info, options);
+        let mut lines = what_options_mean(&info, options, dry_run);
         if colocated == Some(false) && (dry_run || info.options.colocated) {
             lines.extend(self.mixed_slots_lines(&info));
         }
@@ -549,28 +549,36 @@ pub(super) fn check_may_sync(name: &str, options: NamespaceOptions) -> Result<()
 }
 
 /// The consequences of giving a namespace these options, for the operator.
-fn what_options_mean(info: &NamespaceInfo, options: NamespaceOptions) -> Vec<String> {
+fn what_options_mean(
+    info: &NamespaceInfo,
+    options: NamespaceOptions,
+    dry_run: bool,
+) -> Vec<String> {
     let (name, synced) = (&info.spec.name, info.spec.synced);
+    let (is, would) = if dry_run { ("would be", "would ") } else { ("is", "") };
     let mut lines = Vec::new();
     match (info.options.colocated, options.colocated) {
         (false, true) => lines.push(format!(
-            "namespace `{name}` is colocated: on the plain port, commands, transactions and \
+            "namespace `{name}` {is} colocated: on the plain port, commands, transactions and \
              scripts may use any keys together; a linked cluster refuses its writes unless it has \
              one partition for `{name}`"
         )),
         (true, false) => lines.push(format!(
-            "namespace `{name}` is no longer colocated: {}, keys that are used together need one \
+            "namespace `{name}` {} colocated: {}, keys that are used together {would}need one \
              hash tag",
-            if synced { "from now on" } else { "once it is synced" }
+            if dry_run { "would no longer be" } else { "is no longer" },
+            if synced { "from then on" } else { "once it is synced" }
         )),
         _ => {}
     }
     if options.publish != info.options.publish {
         lines.push(match options.publish {
-            PublishScope::Local => format!("messages published in `{name}` stay in this cluster"),
+            PublishScope::Local => {
+                format!("messages published in `{name}` {would}stay in this cluster")
+            }
             PublishScope::Mesh => format!(
-                "messages published in `{name}` also reach subscribers in linked clusters, at \
-                 most once{}",
+                "messages published in `{name}` {would}also reach subscribers in linked clusters, \
+                 at most once{}",
                 if synced { "" } else { ", when the namespace is synced" }
             ),
         });

@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 #[derive(Debug, Args)]
 pub struct EndLoadingArgs {
-    /// Names of the namespaces.
+    /// Names of the namespaces, or databases such as `0-15`.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     /// Accept that keys may be missing.
@@ -72,7 +72,7 @@ pub async fn check_sources(operator: &Operator, name: &str) -> anyhow::Result<&'
 /// Runs `flotilla namespace end-loading`.
 pub fn end(args: &EndLoadingArgs) -> anyhow::Result<ExitCode> {
     let (pds, _) = args.operator.find(None)?;
-    for name in &args.names {
+    for name in &super::everywhere::namespaces(&args.operator, &args.names)? {
         let (lines, done) = serve::block_on(pds.end_loading(name, !args.yes))?;
         pds::print_plan(&lines, done);
     }

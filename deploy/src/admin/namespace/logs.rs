@@ -20,6 +20,7 @@ use std::process::ExitCode;
 pub struct LogArgs {
     /// Name of the namespace.
     #[arg(required_unless_present = "group", conflicts_with = "group")]
+    #[arg(value_parser = crate::admin::backup::access::namespace)]
     name: Option<String>,
     /// Id of a single group, in place of a namespace.
     #[arg(long, value_name = "ID")]

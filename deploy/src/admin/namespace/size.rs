@@ -2,31 +2,30 @@
 //! and `status` show them.
 
 use crate::admin::backup::access;
-use crate::admin::operations::Submission;
-use crate::admin::pds;
+use crate::admin::operations::Submitted;
+use crate::admin::pds::Operator;
 use crate::serve;
 use flotilla_topology::api::{MaxSize, NamespaceSize, Status};
 use flotilla_topology::units::format_size;
-use std::process::ExitCode;
 
-/// Sets or removes the limit of a namespace. It prints what any other `namespace alter` does.
-pub fn alter(how: &Submission, name: &str, max_size: MaxSize) -> anyhow::Result<ExitCode> {
-    let (pds, hints) = how.operator.find(None)?;
-    let dry_run = how.operator.dry_run;
-    let plan = serve::block_on(async {
+/// Sets or removes the limit of namespaces in one cluster.
+pub fn alter(
+    submitted: &mut Submitted<'_>,
+    (operator, prefix): (&Operator, &str),
+    names: &[String],
+    max_size: MaxSize,
+) -> anyhow::Result<()> {
+    let (pds, hints) = operator.find(None)?;
+    let altered = serve::block_on(async {
         let cluster = access::connect(&pds).await?;
-        cluster.set_size_limit(name, max_size, dry_run).await.map_err(access::exit)
+        for name in names {
+            let plan = cluster.set_size_limit(name, max_size, operator.dry_run).await;
+            let plan = plan.map_err(access::exit)?;
+            submitted.add_plan(prefix, plan.changed, &plan.lines);
+        }
+        Ok(())
     });
-    let plan = plan.map_err(|error| hints.complete_error(error))?;
-    if how.json {
-        let report = serde_json::json!({
-            "changed": plan.changed, "dry_run": dry_run, "plan": plan.lines, "operation": null,
-        });
-        println!("{}", serde_json::to_string_pretty(&report)?);
-    } else {
-        pds::print_plan(&plan.lines, !dry_run);
-    }
-    Ok(ExitCode::SUCCESS)
+    altered.map_err(|error| hints.complete_error(error))
 }
 
 /// The sizes of all namespaces, in the order of the map. A PD of release 0.4.0 reports only those

@@ -1,13 +1,14 @@
-//! Sends one request to PD's scheduler, and follows the operation that it starts.
+//! Sends requests to PD's scheduler, and follows the operations that they start.
 //!
 //! The operation lives in PD. Interrupting the command does not stop it, and repeating the command
 //! follows it again.
 
 use super::settle::settle;
 use super::{POLL_INTERVAL, SILENCE_MAX};
+use crate::admin::dry_run;
 use crate::admin::find::Known;
 use crate::admin::hints::Hints;
-use crate::admin::pds::{self, Operator};
+use crate::admin::pds::Operator;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;
@@ -17,6 +18,7 @@ use flotilla_topology::api::{
     Operation, OperationKind, OperationState, PdRequest, PdResponse, ScheduleRequest,
 };
 use flotilla_topology::units::parse_duration;
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -38,72 +40,143 @@ pub struct Submission {
 
 /// Sends a request, prints PD's plan, and waits for the operation.
 pub fn submit(how: &Submission, request: ScheduleRequest) -> anyhow::Result<ExitCode> {
-    let (pds, hints) = how.operator.find(None)?;
-    let dry_run = how.operator.dry_run;
-    let cancels =
-        matches!(request, ScheduleRequest::Cancel { .. } | ScheduleRequest::Undrain { .. });
-    let request = PdRequest::Schedule { request, dry_run };
-    let answer = serve::block_on(pds.call(request));
-    let PdResponse::Scheduled { plan } = answer.map_err(|error| hints.complete_error(error))?
-    else {
-        anyhow::bail!("unexpected response from PD: check that it runs the same version");
-    };
-    let lines = hints.complete_all(&plan.lines);
-    if !how.json {
-        pds::print_plan(&lines, !dry_run);
-    }
-    let follow = |id| serve::block_on(follow(how, &pds, id));
-    let operation = plan.operation.map(follow).transpose()?;
-    if how.json {
-        let report = serde_json::json!({
-            "changed": plan.changed, "dry_run": dry_run, "plan": lines, "operation": operation,
-        });
-        println!("{}", serde_json::to_string_pretty(&report)?);
-    }
-    let Some(Operation { id, kind, state, detail, .. }) = operation else {
-        return Ok(ExitCode::SUCCESS);
-    };
-    let colon = if detail.is_empty() { "" } else { ": " };
-    let line = format!("operation {id} ({kind}) is {}{colon}{detail}", state.word());
-    match state {
-        _ if state.is_active() && !how.no_wait => return Err(Exit::error(exit::TIMED_OUT, line)),
-        OperationState::Cancelled | OperationState::Failed if !cancels => {
-            return Err(Exit::error(exit::FAILED, line));
-        }
-        _ if how.json => {}
-        _ => println!("{line}"),
-    }
-    Ok(ExitCode::SUCCESS)
+    let mut submitted = Submitted::new(how);
+    let result = submitted.schedule((&how.operator, ""), [request]);
+    submitted.finish(result)
 }
 
-/// The operation once it has ended or the time is up.
-async fn follow(how: &Submission, pds: &Pds, id: u64) -> anyhow::Result<Operation> {
-    let (began, mut heard, mut progress) = (Instant::now(), Instant::now(), None);
+/// The answers to the requests of one command.
+pub struct Submitted<'a> {
+    how: &'a Submission,
+    began: Instant,
+    /// `None` until a PD has answered.
+    changed: Option<bool>,
+    plan: Vec<String>,
+    operations: Vec<Operation>,
+}
+
+impl<'a> Submitted<'a> {
+    pub fn new(how: &'a Submission) -> Submitted<'a> {
+        let (plan, operations) = Default::default();
+        Submitted { how, began: Instant::now(), changed: None, plan, operations }
+    }
+
+    /// Records a plan, and prints each of its lines after `prefix`.
+    pub fn add_plan(&mut self, prefix: &str, changed: bool, lines: &[String]) {
+        self.changed = Some(changed || self.changed == Some(true));
+        for line in lines.iter().map(|line| format!("{prefix}{line}")) {
+            if !self.how.json {
+                println!("{line}");
+            }
+            self.plan.push(line);
+        }
+    }
+
+    /// Sends requests to one cluster, and then waits for all their operations.
+    pub fn schedule(
+        &mut self,
+        (operator, prefix): (&Operator, &str),
+        requests: impl IntoIterator<Item = ScheduleRequest>,
+    ) -> anyhow::Result<()> {
+        let (pds, hints) = operator.find(None)?;
+        let (mut ids, mut cancels) = (Vec::new(), false);
+        for request in requests {
+            cancels |=
+                matches!(request, ScheduleRequest::Cancel { .. } | ScheduleRequest::Undrain { .. });
+            let request = PdRequest::Schedule { request, dry_run: operator.dry_run };
+            let answer = serve::block_on(pds.call(request));
+            let PdResponse::Scheduled { plan } = answer.map_err(|it| hints.complete_error(it))?
+            else {
+                anyhow::bail!("unexpected response from PD: check that it runs the same version");
+            };
+            self.add_plan(prefix, plan.changed, &hints.complete_all(&plan.lines));
+            ids.extend(plan.operation);
+        }
+        let operations = serve::block_on(follow(self.how, &pds, &ids, self.began))?;
+        let (mut code, mut unfinished) = (exit::TIMED_OUT, Vec::new());
+        for Operation { id, kind, state, detail, .. } in &operations {
+            let colon = if detail.is_empty() { "" } else { ": " };
+            let line = format!("operation {id} ({kind}) is {}{colon}{detail}", state.word());
+            match state {
+                _ if state.is_active() && !self.how.no_wait => unfinished.push(line),
+                OperationState::Cancelled | OperationState::Failed if !cancels => {
+                    code = exit::FAILED;
+                    unfinished.push(line);
+                }
+                _ if self.how.json => {}
+                _ => println!("{prefix}{line}"),
+            }
+        }
+        self.operations.extend(operations);
+        if unfinished.is_empty() { Ok(()) } else { Err(Exit::error(code, unfinished.join("; "))) }
+    }
+
+    /// Ends the output with what the PDs have answered, also if `result` is an error.
+    pub fn finish(self, result: anyhow::Result<()>) -> anyhow::Result<ExitCode> {
+        let dry_run = self.how.operator.dry_run;
+        match self.changed {
+            Some(changed) if self.how.json => {
+                let report = serde_json::json!({
+                    "changed": changed, "dry_run": dry_run, "plan": self.plan,
+                    "operation": self.operations.last(), "operations": self.operations,
+                });
+                println!("{report:#}");
+            }
+            Some(_) if dry_run => dry_run::conclude(),
+            _ => {}
+        }
+        result.map(|()| ExitCode::SUCCESS)
+    }
+}
+
+/// The operations once all have ended or the time is up. PD lists few finished ones, so each is
+/// kept when it has ended.
+async fn follow(
+    how: &Submission,
+    pds: &Pds,
+    ids: &[u64],
+    began: Instant,
+) -> anyhow::Result<Vec<Operation>> {
+    let (mut heard, mut progress, mut seen) = (Instant::now(), None, BTreeMap::new());
+    let Some(first) = ids.first() else { return Ok(Vec::new()) };
+    let is_active = |it: &Operation| it.state.is_active();
     loop {
         let status = pds.status().await;
         let is_late = how.no_wait || how.timeout.is_some_and(|limit| began.elapsed() >= limit);
         match status {
             Ok(status) => {
                 heard = Instant::now();
-                let mut all = status.schedule().into_iter().flat_map(|it| &it.operations);
-                let Some(operation) = all.find(|operation| operation.id == id) else {
-                    anyhow::bail!("PD no longer lists operation {id}: run this command again");
+                for id in ids {
+                    let mut all = status.schedule().into_iter().flat_map(|it| &it.operations);
+                    if let Some(operation) = all.find(|operation| operation.id == *id) {
+                        seen.insert(*id, operation.clone());
+                    } else if seen.get(id).is_none_or(is_active) {
+                        anyhow::bail!("PD no longer lists operation {id}: run this command again");
+                    }
+                }
+                let has_copied = |it: &Operation| {
+                    it.state == OperationState::Done
+                        && !matches!(it.kind, OperationKind::TransferLeader { .. })
                 };
-                let copies = !matches!(operation.kind, OperationKind::TransferLeader { .. });
-                if copies && !is_late && operation.state == OperationState::Done {
-                    let (name, rpc) = (status.map.name.clone(), Some(pds.clone()));
-                    let known = Known { name, http: Vec::new(), rpc, hints: Hints::default() };
-                    settle(&[known], began, how.timeout).await;
-                }
-                if is_late || !operation.state.is_active() {
-                    return Ok(operation.clone());
-                }
-                let start = || Progress::start(operation.kind.to_string(), "steps");
-                let Operation { done, total, detail, .. } = operation;
-                progress.get_or_insert_with(start).update(*done, Some(*total), detail);
+                let Some(active) = seen.values().find(|it| is_active(it)).filter(|_| !is_late)
+                else {
+                    if !is_late && seen.values().any(has_copied) {
+                        let (name, rpc) = (status.map.name.clone(), Some(pds.clone()));
+                        let known = Known { name, http: Vec::new(), rpc, hints: Hints::default() };
+                        settle(&[known], began, how.timeout).await;
+                    }
+                    return Ok(seen.into_values().collect());
+                };
+                let name = if ids.len() == 1 { &active.kind.to_string() } else { "operations" };
+                let (done, total) =
+                    seen.values().fold((0, 0), |(d, t), it| (d + it.done, t + it.total));
+                let progress = progress.get_or_insert_with(|| Progress::start(name, "steps"));
+                progress.update(done, Some(total), &active.detail);
             }
             Err(error) if is_late || heard.elapsed() >= SILENCE_MAX => {
-                return Err(error.context(format!("operation {id} is recorded, but unobservable")));
+                return Err(
+                    error.context(format!("operation {first} is recorded, but unobservable"))
+                );
             }
             Err(_) => {}
         }

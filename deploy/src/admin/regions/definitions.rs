@@ -157,7 +157,7 @@ async fn copy(
         }
     }
     if dry_run {
-        println!("dry run: nothing was done");
+        crate::admin::dry_run::conclude();
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -271,6 +271,7 @@ pub fn assign(args: AssignArgs) -> anyhow::Result<ExitCode> {
             true => policy::prepare(clusters, target, &name, wanted).await?,
             false => Vec::new(),
         };
+        report.sets_policy = auto;
         if !manual {
             switch(clusters, (target, checks, deadline), |all| Ok(all.expand(&name)), report)
                 .await?;

@@ -1,7 +1,7 @@
 //! `flotilla lag`: prints the replication lag and the safe time of every link. Exit code 1 when a
 //! link is not live.
 
-use crate::admin::find::{self, ClusterArgs, ClusterReport};
+use crate::admin::find::{ClusterReport, Selection};
 use crate::admin::regions::link_summary::{self, LinkSummary};
 use crate::admin::status::safe_time;
 use crate::admin::table::columns;
@@ -18,7 +18,7 @@ const WATCH_PERIOD: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 pub struct LagArgs {
     #[command(flatten)]
-    place: ClusterArgs,
+    place: Selection,
     /// Refresh every second until Ctrl-C.
     #[arg(long)]
     watch: bool,
@@ -32,11 +32,10 @@ pub struct LagArgs {
 
 /// Runs `flotilla lag`.
 pub fn run(args: LagArgs) -> anyhow::Result<ExitCode> {
-    let known = args.place.clusters()?;
     if args.watch {
-        return serve::block_on(watch(known, args.json, args.namespaces));
+        return serve::block_on(watch(&args.place, args.json, args.namespaces));
     }
-    let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
+    let answers = args.place.answers()?;
     let all = summaries(&answers.reports);
     if args.json {
         println!("{}", serde_json::to_string_pretty(&all)?);
@@ -47,7 +46,8 @@ pub fn run(args: LagArgs) -> anyhow::Result<ExitCode> {
     Ok(answers.code(live))
 }
 
-async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow::Result<ExitCode> {
+async fn watch(place: &Selection, json: bool, namespaces: bool) -> anyhow::Result<ExitCode> {
+    let known = place.clusters()?;
     let mut stop = Stop::listen()?;
     let mut tick = tokio::time::interval(WATCH_PERIOD);
     let screen = std::io::stdout().is_terminal() && !json;
@@ -56,7 +56,7 @@ async fn watch(known: Vec<find::Known>, json: bool, namespaces: bool) -> anyhow:
             _ = stop.asked() => return Ok(ExitCode::SUCCESS),
             _ = tick.tick() => {}
         }
-        let answers = find::ask_all(known.clone()).await;
+        let answers = place.ask(known.clone()).await?;
         let all = summaries(&answers.reports);
         let mut text = match json {
             true => format!("{}\n", serde_json::to_string(&all)?),

@@ -4,7 +4,7 @@
 //! call the RPC port of the *sending* cluster's PD with a client certificate, and with `--dry-run`
 //! only print what would happen. Exit code 1 when PD refuses, 3 when no PD responds.
 
-use crate::admin::find::{self, ClusterArgs};
+use crate::admin::find::Selection;
 use crate::admin::pds::{Operator, print_plan};
 use crate::admin::questions;
 use crate::admin::regions::home;
@@ -72,7 +72,7 @@ enum Command {
 #[derive(Debug, Args)]
 struct ListArgs {
     #[command(flatten)]
-    place: ClusterArgs,
+    place: Selection,
     /// Print as JSON.
     #[arg(long)]
     json: bool,
@@ -143,8 +143,7 @@ pub fn run(args: LinkArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let known = args.place.clusters()?;
-    let answers = serve::block_on(async { Ok(find::ask_all(known).await) })?;
+    let answers = args.place.answers()?;
     let all: Vec<LinkSummary> =
         answers.reports.iter().flat_map(|one| link_summary::outgoing(&one.status)).collect();
     if args.json {

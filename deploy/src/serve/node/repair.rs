@@ -55,6 +55,9 @@ pub fn run(Command::Repair(args): Command, other_copies: OtherCopies) -> anyhow:
         print_other_copies()?;
     }
     let repair = flotilla_node::repair(&config, standalone, args.yes).map_err(super::explain)?;
+    if repair.is_pending {
+        crate::admin::dry_run::announce();
+    }
     for line in &repair.lines {
         println!("{line}");
     }

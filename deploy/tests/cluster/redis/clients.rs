@@ -59,14 +59,42 @@ fn the_cache_of_redis_py_works_with_a_configured_version() {
     demo.ctl(&["kill", "east-n1"]);
     demo.ctl(&["restart", "east-n1"]);
     demo.route_answers("east", "/available", 200, "");
+    use_the_cache_of_redis_py(&port(&demo.cluster("east")["nodes"][0]["resp"]));
+    demo.stop();
+}
+
+#[test]
+fn the_cache_of_redis_py_works_with_the_version_flag_of_a_standalone_node() {
+    let _machine = light();
+    let node = Node::with(&["--redis-version", "7.4.0"]).ready();
+    use_the_cache_of_redis_py(&node.port.to_string());
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().to_str().unwrap();
+    let bad = ["node", "--standalone", "--dir", dir, "--redis-version", "8"];
+    crate::harness::refused(crate::harness::flotilla(&bad), "must be three numbers");
+}
+
+#[test]
+fn redis_cli_shows_the_syntax_of_commands() {
+    let _machine = light();
+    let node = Node::ready();
+    for (command, syntax) in [
+        ("set", "key value [NX|XX|IFEQ old-value|IFNE old-value] [GET] [EX seconds|"),
+        ("hset", "key field value [field value ...]"),
+        ("client pause", "milliseconds [WRITE|ALL]"),
+    ] {
+        let help = crate::harness::redis_cli(node.port, &[], &format!("help {command}"));
+        assert!(help.contains(syntax), "{help}");
+    }
+}
+
+fn use_the_cache_of_redis_py(port: &str) {
     let output = Command::new("python3")
-        .arg("tests/clients/redis_py_cache.py")
-        .arg(port(&demo.cluster("east")["nodes"][0]["resp"]))
+        .args(["tests/clients/redis_py_cache.py", port])
         .env("PYTHONPATH", libraries().join("python"))
         .output()
         .expect("python3 is installed");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    demo.stop();
 }
 
 #[test]

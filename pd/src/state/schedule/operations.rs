@@ -15,6 +15,7 @@ use flotilla_topology::api::{
     ClusterMap, Operation, OperationKind, OperationState, PlacementRules, ReplicaMove,
     ScheduleStatus,
 };
+use flotilla_topology::database::join_names;
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{Epoch, GroupId, NamespaceId};
 use serde::{Deserialize, Serialize};
@@ -361,6 +362,7 @@ impl State {
                 "operation {id} ({kind}) is {state}, {done} of {total} steps done{colon}{detail}"
             ));
         }
+        lines.extend(self.single_replica_notice());
         if let Some(why) = &self.live.rounds.no_room {
             lines.push(format!("rebalancing waits for disk space: {why}"));
         }
@@ -371,6 +373,20 @@ impl State {
                  `flotilla operations resume`"
             ));
         }
+    }
+
+    /// Namespaces keep their one replica when a cluster grows from one node.
+    fn single_replica_notice(&self) -> Option<String> {
+        let nodes =
+            self.map.nodes.iter().filter(|it| !self.map.placement.drained.contains(&it.name));
+        let single = self.map.served_namespaces().filter(|it| it.spec.replicas == 1);
+        let names = join_names(single.map(|it| it.spec.name.as_str()));
+        (nodes.count() >= 3 && !names.is_empty()).then(|| {
+            format!(
+                "the groups of {names} have one replica, which is lost with its node: for three, \
+                 run `flotilla namespace alter NAME --replicas 3`, where NAME may be `0-15`"
+            )
+        })
     }
 }
 

@@ -76,7 +76,7 @@ impl State {
             ScheduleRequest::Drain { node } => next.drain(node)?,
             ScheduleRequest::Undrain { node } => next.undrain(node)?,
             ScheduleRequest::Alter { namespace, replicas, datacenters, leader_datacenter } => {
-                next.alter(namespace, replicas, (datacenters, leader_datacenter))?
+                next.alter(namespace, replicas, (datacenters, leader_datacenter), dry_run)?
             }
             ScheduleRequest::TransferLeader { group, node } => next.transfer_leader(group, node)?,
             ScheduleRequest::SetPaused { paused } => next.set_paused(paused),
@@ -194,6 +194,7 @@ impl State {
         name: String,
         replicas: Option<u8>,
         (datacenters, leader_datacenter): (Option<BTreeSet<String>>, Option<String>),
+        dry_run: bool,
     ) -> Result<SchedulePlan, Refusal> {
         let info = self.find_namespace(&name)?;
         let placement = self.durable.placement(info.id).clone();
@@ -220,7 +221,7 @@ impl State {
         if !lines.is_empty() {
             lines.extend(self.full_sync_warning(|group| group.namespace == info.id));
         }
-        lines.extend(what_shape_means(&name, &before, &after));
+        lines.extend(what_shape_means(&name, &before, &after, dry_run));
         let durable = self.durable_mut();
         if after.placement.leader_datacenter != before.placement.leader_datacenter {
             let is_other = |id: &GroupId| {
@@ -424,11 +425,12 @@ impl State {
 }
 
 /// What an operator should know about a namespace's new settings.
-fn what_shape_means(name: &str, before: &Shape, after: &Shape) -> Vec<String> {
+fn what_shape_means(name: &str, before: &Shape, after: &Shape, dry_run: bool) -> Vec<String> {
     let Placement { datacenters, leader_datacenter } = &after.placement;
     let allowed = Vec::from_iter(datacenters.iter().map(String::as_str)).join(", ");
     let mut lines = vec![format!(
-        "namespace `{name}` has {} replicas per group in {}, and its leaders in {}",
+        "namespace `{name}` {} {} replicas per group in {}, and its leaders in {}",
+        if dry_run { "would have" } else { "has" },
         after.replicas,
         if allowed.is_empty() { "all datacenters" } else { &allowed },
         leader_datacenter.as_deref().unwrap_or("any of them")

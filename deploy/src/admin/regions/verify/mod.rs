@@ -54,7 +54,7 @@ pub struct VerifyArgs {
     #[arg(long, requires = "cert")]
     key: Vec<PathBuf>,
     /// Compare this namespace only.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = crate::admin::backup::access::namespace)]
     namespace: Option<String>,
     /// Compare these slots only: A-B, or one slot.
     #[arg(long, value_name = "A-B", value_parser = scope::parse_slots)]
