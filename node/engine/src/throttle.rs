@@ -8,6 +8,10 @@
 //!
 //! A throttled follower leaves the entries that it has not applied in its log, and applies them at
 //! once if it is elected. `tuning` has the backlogs at which the pressure rises.
+//!
+//! `flotilla_storage_pressure` rises from 0 to 1 with the files in level 0, the unflushed write
+//! buffers and the compaction debt. The node's leaders then propose more slowly. A write that has
+//! waited 2 s, or would have to, is shed before it is evaluated. The router retries it.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -4,6 +4,14 @@
 //! cache, so a cache miss reads one block and not a file's whole filter. An SST file starts at the
 //! size of a small write buffer, or a quarter of a large one. Only one compaction runs while the
 //! disk is short of space.
+//!
+//! | setting | value | reason |
+//! |---|---|---|
+//! | write buffers | up to 8, of at most 8 MiB at first; they double up to `storage.write_buffer_bytes` while each is at most 1/8 of the store, and halve on a filling disk | a small memtable stays in the CPU cache, and a large one rewrites a large store less often |
+//! | level 0 | compacted at 8 files; the base level has the same size | balanced compactions |
+//! | compression | LZ4 | |
+//! | blob files | off | with 1 KiB values they speed up writes less than they slow down reads; they also hide the size of a range, which reclaiming space needs |
+//! | rate limiter | auto-tuned up to `storage.background_bytes_per_second`, refilled every 10 ms | a log sync waits for one refill's writes at most |
 
 use crate::background::Threads;
 use crate::expiry_filter::Filters;

@@ -5,6 +5,17 @@
 //! first waits again, and clears the mark once the peer has everything from before that point.
 //! A strict leader refuses new writes where another would ask for the mark. With `--alone-after`
 //! it does so for that time, and then asks.
+//!
+//! A closed group holds no replies, so it refuses scripts that may write until a peer has confirmed
+//! its last write. From format level 5 a home stores when it closed, in version 2 of its local home
+//! row, so that this outlasts a change of leader.
+//!
+//! A change of definitions waits at the leader of the namespace's first group. It sends its ledgers
+//! through its PD to the standbys' PDs, which pull at once and answer from what their clusters have
+//! committed. The leader also ships an empty entry, so that an idle group notices a lost peer. A
+//! group that is alone acknowledges the change, and clears its mark only once a standby has all
+//! definitions but those that need an operator. So does every new leader. The simulation does not
+//! model this.
 
 use crate::messages::AloneFlag;
 use crate::record::FlagOrder;

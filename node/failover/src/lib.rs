@@ -19,6 +19,21 @@
 //!    That includes a copy from before a split, or from before the namespace was created again.
 //! 9. The namespaces of a set are taken over together, or not at all.
 //!
+//! A policy may name a *set*. Among the namespaces that share that name and their home, a voter
+//! counts the home as lost for all if it is lost for one, and refuses all if one has an obstacle. A
+//! bid that has won stays open until the others of its set have, and PD stores them in one
+//! transaction.
+//!
+//! Policies have versions, and spread by gossip. A group adopts one only when a majority of the old
+//! voters and of the new ones hold it and still grant the group's assignment. Voters promise only
+//! under the version that they hold, and only against a home that they have seen obey it. So
+//! turning the policy off, or changing its voters, cannot race with a takeover. `--force` skips the
+//! majority.
+//!
+//! A voter without a record may have lost promises. It waits 3 s, so that its grants have expired
+//! and no bid can still count them, and then merges the records of enough voters to intersect every
+//! majority that it was part of. A PD whose store is older than a node's map does not vote at all.
+//!
 //! Everything but `client`, `clock` and `witness` decides without I/O, and takes the time as
 //! milliseconds of a monotonic clock.
 

@@ -8,6 +8,22 @@
 //! A split, or creating the namespace again, replaces its groups by a *generation* with higher ids.
 //! A voter remembers one generation, and compares the groups of any other with its last position.
 //! The ids alone do not decide, because they go back in a wipe or a forced failover.
+//!
+//! A voter forgets a position when the cluster rejoins in a new incarnation, the group is created
+//! again, or a forced failover gives it an epoch that the voter has not seen there. After a cold
+//! start a home holds its writes so that its lease rests on claims with the new gap.
+//!
+//! A copy from a time when the namespace was manual needs no lease until it hears a voter. If all
+//! clusters have dropped the namespace since, its old epoch can close the new home: wipe such
+//! disks.
+//!
+//! No reply waits for positions to be stored, and voters do not exchange them. A PD stores none of
+//! its own cluster, with which it may be restored.
+//!
+//! A standby is *intact* if it has heard from the home since its last cold start. With
+//! `--wait-regions 1`, the possible loss is not checked if every survivor is intact, and the home
+//! was not alone and had fenced no cluster. Positions are no substitute, since a voter may be as
+//! outdated as the standby.
 
 use flotilla_topology::ids::{ClusterId, GroupId};
 use flotilla_topology::stamp::Hlc;

@@ -1,4 +1,7 @@
 //! The witness: a voter without data. It only answers, and keeps its records in one file.
+//!
+//! A witness has no level: its file has format 3 while a policy has `--alone-after` (level 5 in row
+//! `0x6C`), format 2 while one is strict, and otherwise format 1.
 
 use crate::clock::Listened;
 use crate::messages::{Reply, Request, decode_request, encode};

@@ -7,6 +7,16 @@
 //! * The epoch increases with every change of the map except liveness and leader hints, and the
 //!   revision with every change. Both keep increasing across restarts and PD leader changes.
 //! * No namespace, group, replica or learner id is allocated twice.
+//! * A group's first membership is stored before it is published, and never changes.
+//! * The mesh version rises whenever the set of peers or a peer's status changes.
+//! * Every request carries the newest map version that its sender has seen. A PD that is older than
+//!   its nodes changes nothing and reports it, and members continue as if it were down.
+//! * A split's swap is one transaction. A PD that takes over during a pause, or is recovered from a
+//!   map with an unfinished split, keeps the namespace paused until every new group's leader has
+//!   reported. It then swaps if any node has seen the swap, and otherwise resumes. Balancing waits
+//!   until the old groups are gone; repairs and drains do not.
+//! * A group's assignment ends when its syncer registers again, renews it, or is silent for 1 s
+//!   while another syncer is alive.
 //!
 //! Submodules: persistent records (`durable`), membership (`members`), namespaces and groups
 //! (`namespaces`), assignment of groups to syncers (`schedule::assignments`), peer clusters

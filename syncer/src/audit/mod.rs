@@ -44,6 +44,10 @@
 //! which are compared by the same rule, so that a hot key cannot mask another key. A smallest
 //! bucket that is still being written is *undecided*, never different.
 //!
+//! A syncer asks each node for one sample at a time, and for one more on behalf of peers. A pass
+//! continues from a checkpoint after a restart, and reports `equal` only once it has covered every
+//! slot.
+//!
 //! * `rule`: the rule for one cell; pure.
 //! * `pass`: one pass over a set of slots: the next request, and the findings; pure.
 //! * `progress`: what a whole pass has left, and its checkpoints; pure.

@@ -11,6 +11,8 @@
 //! * Bytes that move are progress: no timeout ends a transfer for being slow.
 //! * Unauthenticated clients cannot lock peers out: connections that have not presented a
 //!   certificate count against a separate limit.
+//!
+//! Links use BBR, because CUBIC collapses under slight loss.
 
 pub mod accept;
 mod addresses;

@@ -38,6 +38,10 @@
 //! `counter_lost` does not apply where a firm tombstone, an expiry or another type hides the
 //! increments, nor to those of a fenced cluster.
 //!
+//! The simulator does not model purged logs, syncer assignments, the state kept for a peer during a
+//! full sync, or the syncer's I/O loops and QUIC. It tolerates the one known divergence after a
+//! rejoin if a full sync repairs it.
+//!
 //! A history has two to four clusters, and up to two active syncers per group. Seeds differ in what
 //! else they exercise:
 //! * Two in seven use hash field expiry, and run a second time below format level 4 or across an

@@ -13,6 +13,12 @@
 //!   and the order of the arguments does not matter.
 //!
 //! PD itself decides which nodes are alive, assigns replica ids, and chooses when to act.
+//!
+//! The nodes keep the load averages, and the stored operation selects the margin, so a new PD
+//! leader balances alike.
+//!
+//! Moves that free space cannot cycle either: every optional move leaves its target more free space
+//! than the margin at which they start. The status runs the same planner to choose its remedy.
 
 mod disks;
 mod leader_load;

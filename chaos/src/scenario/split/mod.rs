@@ -7,6 +7,10 @@
 //! * Writes continue while the victim is down, unless that is PD and a pause may have begun.
 //! * A cancelled split leaves the old groups, and a successful command the new ones.
 //! * The other groups are dropped, and keys from before the first split keep their values.
+//!
+//! A kill comes at a random moment, or while `FLOTILLA_SPLIT_STOP_AT` holds the command in one
+//! state. It does not count if that state had already ended. A seed runs three rounds in a fresh
+//! cluster, and the last lines of a run list the kills that were covered.
 
 pub(super) mod command;
 mod fault;

@@ -17,6 +17,17 @@
 //! The Raft log also holds the deleted values. When a node has freed more data than it has left,
 //! and is not busy, it shrinks the log for one minute as on a nearly full disk. Entries that a
 //! replica or peer lacks stay, and so does the file being written.
+//!
+//! The estimate (`flotilla_storage_garbage_bytes`) comes from a sample of the rows that writes
+//! replace. Every 5 s, unless garbage is still growing fast, the node picks the ranges to compact.
+//! It counts as busy from 5,000 row reads and writes a second.
+//!
+//! | node | compacts a range when garbage is | and totals at least |
+//! |---|---|---|
+//! | busy | half of it | two write buffers |
+//! | idle | a quarter of it | 256 KiB or 1,024 tombstones |
+//! | below `limits.disk_reserve` | a sixteenth of it | 256 KiB or 1,024 tombstones |
+//! | has a namespace above its size limit | a thirty-second of it | 256 KiB or 1,024 tombstones |
 
 mod expired;
 mod size_limit;

@@ -10,6 +10,14 @@
 //!   cover changes that its rows lack.
 //! * A row that is to be shipped is not deleted in the entry that wrote it. Callers therefore start
 //!   a new entry for [`install_step`].
+//!
+//! The watermarks cover a commit before its changes are in the rows. Until they are:
+//! * the garbage collector skips the key, or it could remove a tombstone that has to beat a change;
+//! * the group gives no sync snapshot, and commits no further large command for 5 s after refusing
+//!   one;
+//! * it takes no step of a rejoin, its anti-entropy samples do not count, and `flotilla verify`
+//!   waits;
+//! * sync cannot be enabled.
 
 use crate::merge::{Losers, join_staged};
 use crate::notify::{Class, merged};

@@ -7,6 +7,15 @@
 //! fails it refuses gossip, but still renews the grants that its file covers. A leading PD with
 //! automatic namespaces stores them every 30 s and tests its store every 5 s. It does not vote
 //! while a write hangs or fails.
+//!
+//! A bid that has not won after 2 s is withdrawn in the candidate's store, which releases its
+//! promises. If the candidate falls silent instead, the old home outbids and fences it.
+//!
+//! If a standby could take over, voters withhold the lease from 5 s to 10 s after a group of the
+//! home has stopped working, so that it has expired when the standby wins.
+//!
+//! In a switchover, voters keep the source's *alone* marks until the target has opened. If the
+//! source is silent for 3 s, the target bids against it, and is judged as its standby.
 
 mod candidate;
 mod describe;

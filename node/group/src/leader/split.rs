@@ -4,6 +4,16 @@
 //! * A staged or frozen group evaluates no client work and no maintenance, and issues no timestamp.
 //! * Only a map stages, opens or thaws a group, and an outdated map does none of these.
 //! * A step that is refused has written nothing.
+//!
+//! A freeze releases blocked clients, which poll again. It waits for running large commands, and
+//! new ones then wait for it, until 10 s after its last try. It is refused during a restore. A
+//! frozen parent still serves its log, and moves or releases holds, but creates none.
+//!
+//! | change | condition |
+//! |---|---|
+//! | a parent thaws | a map shows that its attempt ended without a swap |
+//! | a sealed child takes batches again | the same, so that a second command cannot change it before a swap |
+//! | a child opens | it is sealed, and a map shows the swap |
 
 mod child;
 mod loss;

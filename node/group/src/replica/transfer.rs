@@ -18,6 +18,9 @@
 //! 6. That message tells the former leader its successor. It returns the work that it holds with
 //!    that name, and the router retries there without a pause. A stopping node keeps its internal
 //!    port open until then, for 500 ms at most.
+//!
+//! Writes pause for two and a half round trips and three syncs in sequence, plus their retry at the
+//! successor. A new leader needs one more round trip for a member that lacks some of its entries.
 
 use crate::messages::exec::BARRIERS_MAX;
 use bytes::Bytes;

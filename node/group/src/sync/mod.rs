@@ -1,5 +1,10 @@
 //! A group's part in replication between clusters: cursors, merging of remote batches, the set of
 //! live clusters, incarnations, reconciliation after a fence, and the conflict log.
+//!
+//! When a namespace is dropped and created again, its old groups stop counting once new groups of
+//! the same cluster own their slots. Of two groups that share slots, the one with the lower id is
+//! the old one, and its batches are refused. Writes that it had not shipped are lost with it. The
+//! new groups get a full sync from every peer.
 
 pub mod audit;
 pub(crate) mod batch;

@@ -7,6 +7,11 @@
 //! No member of a layer was added before its start. A tombstone hides each layer whose start it
 //! hides, with all later additions, because a register does not say when it was raised.
 //!
+//! A key keeps its newest 32 layers. A cluster that receives new layers but not the deletes between
+//! them can reach that limit, and drops only deleted members. Live ones are lost only after 33
+//! creations that saw none of the others. Folding the oldest layers would diverge: their members
+//! would outlive a delete only where it arrived late.
+//!
 //! | bytes | content |
 //! |---|---|
 //! | 1 | 1 if older layers were replaced; plus 2 if a [base row](crate::chunks::base_row) has more registers |

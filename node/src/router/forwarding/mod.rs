@@ -15,6 +15,13 @@
 //! * A home starts no write that would arrive too late for that (`backlog`, `patience`).
 //! * A home never passes a request on, so no request circles while the home moves.
 //! * A transaction fails unless it is executed under the assignment of its watches.
+//!
+//! The answer names the last write of every group that has changed, like a token, and the client's
+//! node waits for those. With fewer groups, the next holder of a lock could miss a write to another
+//! key.
+//!
+//! Under `--wait-regions`, a write's log entry also ships its reply, which the client's cluster
+//! keeps in memory for 30 s (`resolve`).
 
 mod assignment;
 mod backlog;

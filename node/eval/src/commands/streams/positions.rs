@@ -16,6 +16,9 @@
 //! restore. A read steps over at most 100,000 delivered entries that are older than the stream's
 //! first group. When consumers move to another cluster, their first reads without `BLOCK` can
 //! therefore be empty.
+//!
+//! An entry belongs to the cluster in its timestamp, so explicit IDs work too. A group gains a few
+//! ranges and one element per cold start, until the next SETID.
 
 use super::carried::{self, ANY, GAPS_MAX};
 use super::id::StreamId;

@@ -2,6 +2,9 @@
 //! keep writing to its sources. Restarting at each such write would starve it, so its plan revises
 //! the pieces, and the command has the result of a single entry at the moment of its commit.
 //!
+//! A snapshot of the sources would not do: a local read may already have seen a remote write, which
+//! a removal with the commit's timestamp would then erase.
+//!
 //! In this example, `a` has m1 to m24 with the scores 1.5 to 24.5. A piece holds three changes, and
 //! one entry revises at most six elements.
 //!

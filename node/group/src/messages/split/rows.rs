@@ -1,4 +1,21 @@
 //! What a split does with each kind of row. A kind without a rule is an error.
+//!
+//! | rows | destination |
+//! |---|---|
+//! | keys, elements, chunks, their indexes, pieces of large writes | the child with their slot |
+//! | range deletes | the child with their slot, or all |
+//! | documents and deferred marks of secondary indexes | the child with their key's slot |
+//! | entries and counters of secondary indexes | none: each child derives them |
+//! | libraries, settings, the catalog | all; ledgers to the first child |
+//! | the clock, expiry horizons, link state, holds of archives and exports, positions of index builds | all, as the *inheritance* |
+//! | messages, the conflict log, progress of restores and audits | none |
+//!
+//! A child's index entries always follow from its own documents and catalog, in whichever order
+//! those arrive. A changed definition derives them again. A batch with many entries takes several
+//! log entries. After opening, each child continues an unfinished build within its slots.
+//!
+//! Under the `local` expiration policy, a child may keep strings that its parent has dropped. They
+//! have expired before the inherited horizon, so the child drops them too.
 
 use crate::messages::backup::{Answer, DEFINITIONS};
 use bytes::Bytes;

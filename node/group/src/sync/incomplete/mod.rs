@@ -15,6 +15,11 @@
 //! The mark ends with a full sync from the open home, or from every live peer that is not cut off.
 //! It also ends when the last peer is removed, or an operator accepts the loss. A fence does not
 //! end it.
+//!
+//! An incomplete copy has lost tombstones that its peers may collect. A peer that writes to the
+//! lost slots while it lags sends them again once it has caught up, and the copy drops the values
+//! there that the peer once had. Meanwhile a whole copy takes no row from those slots that it has
+//! had before.
 
 mod record;
 pub(crate) mod screen;

@@ -1,5 +1,9 @@
 //! Decides which log files to free, and which live entries to copy out of them first.
 //!
+//! Groups share log files, so a group that writes little can pin many old files. Once the log
+//! exceeds `storage.log_reclaim_bytes`, such groups are purged down to 1,000 entries and 1 MiB,
+//! except for what a replica or peer is known to lack. What still pins old files is copied forward.
+//!
 //! The engine's own reclaim copies whatever has pinned old files for ten calls, whatever its size.
 //! It therefore runs only while little is retained and a copy of the whole log would fit on the
 //! disk. Otherwise files are freed from the front in steps, and each copy is measured first:

@@ -4,6 +4,18 @@
 //! cannot send. It is therefore admitted, routed and refused outside a home like any FLUSHDB. It
 //! deletes its keys as DEL does, under its own timestamp. A step of a dry run is the read
 //! `FLOTILLA CLEAN arguments DRYRUN CURSOR position`, which any replica can answer.
+//!
+//! A clean by write time deletes under a new timestamp. A tombstone at the cut-off would spare
+//! later writes of other clusters, but the merge rules do not allow it:
+//! * A tombstone's timestamp is also its position in its cluster's stream. An old one would count
+//!   as stable before any peer had it. Once it is collected, a full sync or a peer's write brings
+//!   the key back in some clusters only. The return of a fenced cluster, too, selects tombstones by
+//!   timestamp.
+//! * A counter's total does not say how much of it was added after a given time, so no tombstone
+//!   can hide only the old increments.
+//!
+//! The rows of an in-place restore are not backdated either. They would then lose against every
+//! concurrent write, but lie below a watermark, which promises a peer that it has them already.
 
 mod mistakes;
 pub(crate) mod options;

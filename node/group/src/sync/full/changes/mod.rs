@@ -8,6 +8,18 @@
 //!
 //! A full sync needs the sender's keys. A rejoining receiver also drops or undoes rows, so it adds
 //! its own. Wherever a step has no answer, all rows are compared.
+//!
+//! All rows are compared, and the sender logs `comparing all rows` with the reason, if:
+//! * an operator has run `link merge` or `link rejoin --force`, or a manual rejoin or failback
+//!   reconciles several survivors;
+//! * a copy is new, incomplete or has lost history;
+//! * the sender has writes of a cluster that was removed before the receiver joined;
+//! * a third cluster has created the namespace again, and the sender has more of its earlier
+//!   writes;
+//! * a log no longer reaches back that far. For a return while a third cluster is fenced, it must
+//!   reach back to that fence, and after a survivor's cold start to that survivor's last write;
+//! * that part of a log exceeds the group's data by 64 MiB, or names so many keys that a scan is
+//!   faster: over 32,768 plus one per stored KiB, or about a million.
 
 mod basis;
 mod log;
