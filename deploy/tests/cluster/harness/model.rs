@@ -1,13 +1,15 @@
 //! Writes seeded keys of every type to a demo, and compares them with the model of acknowledged
 //! writes in `flotilla_chaos::model`.
 
-use super::{Demo, ensure, eventually};
+use super::{Demo, Load, Rounds, ensure, eventually};
 use flotilla_chaos::model::cut_off::{self, Skipped};
-use flotilla_chaos::model::{Comparison, Mode, Workload};
+use flotilla_chaos::model::{Comparison, Mode, Port, Workload};
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 const KEYS: usize = 200;
+const STOP_CHECK: Duration = Duration::from_millis(50);
 
 /// The model of one namespace in all clusters of a demo.
 pub struct Model<'a> {
@@ -52,6 +54,32 @@ impl<'a> Model<'a> {
         let address = self.address(region);
         self.runtime.block_on(self.workload.change_keys(region, &address, writes)).unwrap();
         self.workload.end_phase();
+    }
+
+    /// Keeps writing to the plain and the forwarding port of every region while `steps` runs.
+    pub fn write_during(&self, steps: impl FnOnce()) {
+        let workload = &self.workload;
+        let ports = self.regions.iter().map(|region| {
+            (region.as_str(), self.address(region), self.demo.address(region, 0, "forwarding"))
+        });
+        let write = |(region, plain, forwarding): (&str, String, String), rounds: Rounds| {
+            let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async {
+                let stopped = async {
+                    for _ in rounds {
+                        tokio::time::sleep(STOP_CHECK).await;
+                    }
+                };
+                tokio::select! {
+                    () = stopped => {}
+                    () = workload.keep_writing(region, Port::Plain, || Some(plain.clone())) => {}
+                    () = workload.keep_writing(region, Port::Forwarding, || Some(forwarding.clone())) => {}
+                    () = workload.keep_surveying(region, || Some(plain.clone())) => {}
+                }
+            });
+        };
+        Load::during(ports, write, steps);
+        workload.end_phase();
     }
 
     /// Applies the cut-off files, and checks every key in every cluster.

@@ -1,14 +1,16 @@
 //! Rolling upgrades from releases 0.2.0 to 0.5.0, during which a home moves between the releases.
 //!
 //! It moves in both directions: by switchover from 0.2.0 on, and by automatic failover from 0.3.0
-//! on.
+//! on. From 0.5.0 on, clients also write through the forwarding ports, and every key is compared
+//! with the model of acknowledged writes.
 
 use super::{
     CLUSTERS, Installation, RESTARTING, THIS_CLUSTER, WRITES_PER_STEP, install, released_binary,
     verify_writes, writer,
 };
 use crate::failover::automatic::{ISOLATED, KILLED, lose};
-use crate::harness::{Demo, Redis, alone, binary, eventually, output_text};
+use crate::harness::{CheckedWriters, Demo, Model, Redis, alone, binary, eventually, output_text};
+use flotilla_chaos::model::Mode;
 use flotilla_topology::policy::FormatLevel;
 use serde_json::Value as Json;
 use std::path::Path;
@@ -97,6 +99,18 @@ fn upgrade_region(site: &Installation, cluster: &str, level: u64, check: impl Fn
     shared(&site.demo, cluster).becomes_despite(MSETEX, "1", &["format level"]);
 }
 
+fn forwarding_writer(demo: &Demo, cluster: &'static str) -> CheckedWriters {
+    let connection = (cluster, Redis::new(&demo.address(cluster, 1, "forwarding")));
+    CheckedWriters::start(&format!("{cluster}:forwarded"), None, [connection], RESTARTING)
+}
+
+fn under_load(models: &[Model<'_>], steps: &dyn Fn()) {
+    match models.split_first() {
+        Some((first, rest)) => first.write_during(|| under_load(rest, steps)),
+        None => steps(),
+    }
+}
+
 /// Upgrades east and then west from format `level`. The home starts and ends in east.
 fn upgrade_both_regions(site: &Installation, level: u64) {
     let demo = &site.demo;
@@ -106,7 +120,14 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
     await_levels(demo, [level, level]);
 
     let at_home = CLUSTERS.map(|cluster| writer(demo, (cluster, 1), None, WITH_HOME));
-    let everywhere = CLUSTERS.map(|cluster| writer(demo, (cluster, 2), Some(SHARED), RESTARTING));
+    let mut everywhere =
+        Vec::from(CLUSTERS.map(|cluster| writer(demo, (cluster, 2), Some(SHARED), RESTARTING)));
+    let mut models = Vec::new();
+    if level >= 5 {
+        everywhere.extend(CLUSTERS.map(|cluster| forwarding_writer(demo, cluster)));
+        models.push(Model::new(demo, "default", Mode::Home, 1));
+        models.push(Model::new(demo, SHARED, Mode::NoHome, 2));
+    }
     let contending = demo.write_in(&CLUSTERS);
     let clients_write = |home: &str| {
         let allowed = at_home.iter().zip(CLUSTERS).filter(|(_, cluster)| *cluster == home);
@@ -119,37 +140,42 @@ fn upgrade_both_regions(site: &Installation, level: u64) {
         demo.moves_home(&["switchover", "--to", home]);
         clients_write(home);
     };
-    clients_write("east");
-    install(Path::new(binary()), &site.program);
-    if has_witness {
-        demo.wait_healthy();
-        site.restart("witness");
-        demo.is_protected("east");
-    }
-    upgrade_region(site, "east", level, || clients_write("east"));
-    site.demo.status_says(&format!("cluster `west` is at format level {level}"));
-    if level < 4 {
-        assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
-    }
-
-    switch_to("west");
-    if has_witness {
-        // West is not killed, because it would restart from the new binary.
-        for (home, loss, standby) in [("west", ISOLATED, "east"), ("east", KILLED, "west")] {
-            assert_eq!(lose(demo, &contending, home, loss).0, standby);
+    under_load(&models, &|| {
+        clients_write("east");
+        install(Path::new(binary()), &site.program);
+        if has_witness {
             demo.wait_healthy();
-            clients_write(standby);
+            site.restart("witness");
+            demo.is_protected("east");
         }
-    }
-    switch_to("east");
-    await_levels(demo, [CURRENT, level]);
+        upgrade_region(site, "east", level, || clients_write("east"));
+        site.demo.status_says(&format!("cluster `west` is at format level {level}"));
+        if level < 4 {
+            assert_refused(&mut shared(demo, "east"), &copy, "would write more than");
+        }
 
-    upgrade_region(site, "west", level, || clients_write("east"));
-    await_levels(demo, [CURRENT, CURRENT]);
-    if has_witness {
-        demo.is_protected("east");
-    }
+        switch_to("west");
+        if has_witness {
+            // West is not killed, because it would restart from the new binary.
+            for (home, loss, standby) in [("west", ISOLATED, "east"), ("east", KILLED, "west")] {
+                assert_eq!(lose(demo, &contending, home, loss).0, standby);
+                demo.wait_healthy();
+                clients_write(standby);
+            }
+        }
+        switch_to("east");
+        await_levels(demo, [CURRENT, level]);
+
+        upgrade_region(site, "west", level, || clients_write("east"));
+        await_levels(demo, [CURRENT, CURRENT]);
+        if has_witness {
+            demo.is_protected("east");
+        }
+    });
     verify_writes(demo, at_home.into_iter().chain(everywhere).chain([contending]));
+    for result in models.iter().map(|model| model.check(&[])) {
+        assert!(result.exempt.values().sum::<u64>() * 20 < result.keys, "{result}");
+    }
 
     let copied = shared(demo, "east").accepts(&copy, &["would write more than"]);
     assert_eq!(copied, "1");
