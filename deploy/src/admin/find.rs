@@ -56,7 +56,11 @@ impl Selection {
     pub async fn ask(&self, known: Vec<Known>) -> anyhow::Result<Answers> {
         let mut answers = ask_all(known).await;
         answers.check_cluster(self.cluster.as_deref())?;
-        answers.keep_only(self.cluster.as_deref());
+        match self.place.pd.is_empty() {
+            true => answers.keep_only(self.cluster.as_deref()),
+            // A silent address may be of any cluster, so it still counts.
+            false => answers.reports.retain(|one| one.is_shown(self.cluster.as_deref())),
+        }
         Ok(answers)
     }
 

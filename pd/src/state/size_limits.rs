@@ -54,8 +54,9 @@ impl State {
             (false, Some(_)) => {
                 vec![format!("namespace `{name}` already has this size limit: nothing changes")]
             }
+            (true, None) if dry_run => vec![format!("namespace `{name}` would have no size limit")],
             (true, None) => vec![format!("namespace `{name}` no longer has a size limit")],
-            (true, Some(limit)) => self.what_limit_means(&info, limit),
+            (true, Some(limit)) => self.what_limit_means(&info, limit, dry_run),
         };
         if changed && !dry_run {
             // A higher limit is judged afresh, so that raising it above the size always helps.
@@ -71,21 +72,30 @@ impl State {
         Ok(Done::Scheduled(SchedulePlan { changed, operation: None, lines }))
     }
 
-    fn what_limit_means(&self, info: &NamespaceInfo, limit: SizeLimit) -> Vec<String> {
+    fn what_limit_means(
+        &self,
+        info: &NamespaceInfo,
+        limit: SizeLimit,
+        dry_run: bool,
+    ) -> Vec<String> {
+        let (has, are) = if dry_run { ("would have", "would be") } else { ("has", "are") };
         let (name, max) = (&info.spec.name, format_size(limit.max_bytes.get()));
         let mut lines = vec![format!(
-            "namespace `{name}` has a size limit of {max} in cluster `{}`: above it, commands that \
-             add data get -OOM",
+            "namespace `{name}` {has} a size limit of {max} in cluster `{}`: above it, commands \
+             that add data get -OOM",
             self.map.name
         )];
         let measured = self.measure(&self.durable.namespaces[&info.id]);
         if let Some(Measured { bytes, .. }) = measured.filter(|it| limit.is_exceeded_at(it.bytes)) {
-            lines.push(format!("it already holds {}, so they are refused now", format_size(bytes)));
+            lines.push(format!(
+                "it already holds {}, so they {are} refused now",
+                format_size(bytes)
+            ));
         }
         if info.spec.synced && self.durable.present_peers().next().is_some() {
             lines.push(
-                "writes from linked clusters are merged regardless: set the same limit in each of \
-                 them"
+                "writes from linked clusters are merged regardless, so each of them needs the same \
+                 limit"
                     .to_owned(),
             );
         }

@@ -60,7 +60,10 @@ impl Everywhere {
             _ => exit::MOVING,
         };
         let missing = missing.join("`, `");
-        let line = format!("not {done} in `{missing}`: fix that, and repeat the command");
+        let line = match codes.iter().all(|code| *code == exit::TIMED_OUT) {
+            true => format!("still running in `{missing}`: repeat the command to keep waiting"),
+            false => format!("not {done} in `{missing}`: fix that, and repeat the command"),
+        };
         Err(Exit::error(code, line))
     }
 }

@@ -72,11 +72,13 @@ pub async fn check_sources(operator: &Operator, name: &str) -> anyhow::Result<&'
 /// Runs `flotilla namespace end-loading`.
 pub fn end(args: &EndLoadingArgs) -> anyhow::Result<ExitCode> {
     let (pds, _) = args.operator.find(None)?;
+    let mut plan = Vec::new();
     for name in &super::everywhere::namespaces(&args.operator, &args.names)? {
         let (lines, done) = serve::block_on(pds.end_loading(name, !args.yes))?;
-        pds::print_plan(&lines, done);
+        if done { pds::print_plan(&lines, true) } else { plan.extend(lines) }
     }
     if !args.yes {
+        pds::print_plan(&plan, false);
         println!("pass --yes to end the loading");
     }
     Ok(ExitCode::SUCCESS)

@@ -9,6 +9,7 @@ use clap::Args;
 use flotilla_net::tls::Tls;
 use flotilla_net::transport::kinds;
 use flotilla_topology::api::{ClusterMap, GroupInfo, LogAction, LogOutcome, LogRequest, NodeInfo};
+use flotilla_topology::database::expand_name;
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::GroupId;
 use futures::future::join_all;
@@ -18,9 +19,8 @@ use std::process::ExitCode;
 /// Arguments of both subcommands.
 #[derive(Debug, Args)]
 pub struct LogArgs {
-    /// Name of the namespace.
+    /// Name of the namespace, or databases such as `0` or `0-15`.
     #[arg(required_unless_present = "group", conflicts_with = "group")]
-    #[arg(value_parser = crate::admin::backup::access::namespace)]
     name: Option<String>,
     /// Id of a single group, in place of a namespace.
     #[arg(long, value_name = "ID")]
@@ -83,10 +83,11 @@ pub fn run(args: &LogArgs, action: LogAction) -> anyhow::Result<ExitCode> {
 }
 
 fn select<'a>(args: &LogArgs, map: &'a ClusterMap) -> anyhow::Result<Vec<&'a GroupInfo>> {
-    let namespace = args.name.as_ref().and_then(|name| map.namespace_named(name));
+    let exists = |name: &str| map.namespace_named(name).is_some();
+    let names = args.name.iter().flat_map(|word| expand_name(word, exists));
+    let namespaces = Vec::from_iter(names.filter_map(|name| Some(map.namespace_named(&name)?.id)));
     let chosen = |group: &&GroupInfo| {
-        args.group.map(GroupId) == Some(group.id)
-            || namespace.is_some_and(|it| it.id == group.namespace)
+        args.group.map(GroupId) == Some(group.id) || namespaces.contains(&group.namespace)
     };
     let groups: Vec<&GroupInfo> = map.groups.iter().filter(chosen).collect();
     if groups.is_empty() {

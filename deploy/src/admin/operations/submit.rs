@@ -18,6 +18,7 @@ use flotilla_topology::api::{
     Operation, OperationKind, OperationState, PdRequest, PdResponse, ScheduleRequest,
 };
 use flotilla_topology::units::parse_duration;
+use serde::Serialize;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -52,13 +53,30 @@ pub struct Submitted<'a> {
     /// `None` until a PD has answered.
     changed: Option<bool>,
     plan: Vec<String>,
-    operations: Vec<Operation>,
+    operations: Vec<Followed>,
+    /// An operation was started, and its state is unknown.
+    is_unobserved: bool,
+}
+
+/// Each cluster numbers its operations by itself.
+#[derive(Serialize)]
+struct Followed {
+    cluster: String,
+    #[serde(flatten)]
+    operation: Operation,
 }
 
 impl<'a> Submitted<'a> {
     pub fn new(how: &'a Submission) -> Submitted<'a> {
         let (plan, operations) = Default::default();
-        Submitted { how, began: Instant::now(), changed: None, plan, operations }
+        Submitted {
+            how,
+            began: Instant::now(),
+            changed: None,
+            plan,
+            operations,
+            is_unobserved: false,
+        }
     }
 
     /// Records a plan, and prints each of its lines after `prefix`.
@@ -92,33 +110,41 @@ impl<'a> Submitted<'a> {
             self.add_plan(prefix, plan.changed, &hints.complete_all(&plan.lines));
             ids.extend(plan.operation);
         }
-        let operations = serve::block_on(follow(self.how, &pds, &ids, self.began))?;
+        let operations = serve::block_on(follow(self.how, &pds, &ids, self.began));
+        let operations = operations.inspect_err(|_| self.is_unobserved = true)?;
         let (mut code, mut unfinished) = (exit::TIMED_OUT, Vec::new());
-        for Operation { id, kind, state, detail, .. } in &operations {
+        for Operation { id, kind, state, detail, .. } in operations.iter().map(|it| &it.operation) {
             let colon = if detail.is_empty() { "" } else { ": " };
             let line = format!("operation {id} ({kind}) is {}{colon}{detail}", state.word());
             match state {
                 _ if state.is_active() && !self.how.no_wait => unfinished.push(line),
                 OperationState::Cancelled | OperationState::Failed if !cancels => {
                     code = exit::FAILED;
-                    unfinished.push(line);
+                    unfinished.insert(0, line);
                 }
                 _ if self.how.json => {}
                 _ => println!("{prefix}{line}"),
             }
         }
         self.operations.extend(operations);
-        if unfinished.is_empty() { Ok(()) } else { Err(Exit::error(code, unfinished.join("; "))) }
+        match &unfinished[..] {
+            [] => Ok(()),
+            [only] => Err(Exit::error(code, only)),
+            [first, rest @ ..] => {
+                Err(Exit::error(code, format!("{first}; {} more are not done", rest.len())))
+            }
+        }
     }
 
     /// Ends the output with what the PDs have answered, also if `result` is an error.
     pub fn finish(self, result: anyhow::Result<()>) -> anyhow::Result<ExitCode> {
         let dry_run = self.how.operator.dry_run;
-        match self.changed {
+        match self.changed.filter(|_| !self.is_unobserved) {
             Some(changed) if self.how.json => {
                 let report = serde_json::json!({
                     "changed": changed, "dry_run": dry_run, "plan": self.plan,
-                    "operation": self.operations.last(), "operations": self.operations,
+                    "operation": self.operations.last().map(|it| &it.operation),
+                    "operations": self.operations,
                 });
                 println!("{report:#}");
             }
@@ -136,7 +162,7 @@ async fn follow(
     pds: &Pds,
     ids: &[u64],
     began: Instant,
-) -> anyhow::Result<Vec<Operation>> {
+) -> anyhow::Result<Vec<Followed>> {
     let (mut heard, mut progress, mut seen) = (Instant::now(), None, BTreeMap::new());
     let Some(first) = ids.first() else { return Ok(Vec::new()) };
     let is_active = |it: &Operation| it.state.is_active();
@@ -165,7 +191,8 @@ async fn follow(
                         let known = Known { name, http: Vec::new(), rpc, hints: Hints::default() };
                         settle(&[known], began, how.timeout).await;
                     }
-                    return Ok(seen.into_values().collect());
+                    let of = |operation| Followed { cluster: status.map.name.clone(), operation };
+                    return Ok(seen.into_values().map(of).collect());
                 };
                 let name = if ids.len() == 1 { &active.kind.to_string() } else { "operations" };
                 let (done, total) =

@@ -1,6 +1,6 @@
 //! Similar subcommands take the same flags and names, and every dry run says so in its first line.
 
-use crate::harness::{Demo, eventually, json, light, output_text, refused, words};
+use crate::harness::{Demo, eventually, flotilla, json, light, output_text, refused, words};
 
 const DRY_RUN: &str = "dry run: this only shows what would happen\n";
 
@@ -26,6 +26,10 @@ fn lists_take_a_cluster_and_changes_take_all_clusters_and_numbers() {
             assert_ne!(output.status.code(), Some(3), "{list}: {}", output_text(&output));
         }
     }
+    let [east, west] = ["east", "west"].map(|it| demo.cluster(it)["pd"][0]["http"].clone());
+    let (east, west) = (east.as_str().unwrap(), west.as_str().unwrap());
+    let by_address = flotilla(&["operations", "--pd", east, "--pd", west, "--cluster", "west"]);
+    assert_eq!(by_address.status.code(), Some(3), "{}", output_text(&by_address));
     let limit = words("namespace alter 0-2 --max-size 1GiB --all-clusters --json");
     let output = demo.tool(&limit);
     assert_eq!(output.status.code(), Some(6), "{}", output_text(&output));
@@ -56,7 +60,7 @@ fn lists_take_a_cluster_and_changes_take_all_clusters_and_numbers() {
         assert!(with("colocated").contains(&"jobs"), "{list}");
         assert!(with("not synced").is_empty(), "{list}");
     }
-    for line in ["snapshot 0", "purge-log 0", "end-loading 0", "sync 0-15"] {
+    for line in ["snapshot 0", "purge-log 0-2", "end-loading 0", "sync 0-15"] {
         demo.does(&words(&format!("namespace {line} --cluster east")));
     }
     assert!(demo.does(&words("namespace drop 0 --yes --cluster east")).contains("nothing changes"));
@@ -73,11 +77,11 @@ fn a_dry_run_says_so_first() {
         ("namespace colocate jobs --off --dry-run --cluster east", "would no longer be colocated"),
         ("namespace publish jobs mesh --dry-run --all-clusters", "would also reach"),
         ("namespace alter 0 --leader-datacenter east --dry-run --cluster east", "would have 1"),
-        ("namespace alter 0 --max-size 1GiB --dry-run --cluster east", ""),
+        ("namespace alter 0 --max-size 1GiB --dry-run --cluster east", "would have a size"),
         ("namespace home jobs east --auto --dry-run", "`east` stays the home"),
         ("namespace snapshot jobs --dry-run --cluster east", ""),
         ("namespace drop jobs --cluster east", "pass --yes"),
-        ("namespace end-loading jobs --cluster east", "pass --yes"),
+        ("namespace end-loading 0-15 --cluster east", "pass --yes"),
         ("namespace split 1 --partitions 2 --cluster east --dry-run", ""),
         ("link pause west --dry-run", ""),
         ("switchover --to west --dry-run", ""),
@@ -93,6 +97,7 @@ fn a_dry_run_says_so_first() {
         });
         let rest = shown.strip_prefix(DRY_RUN).unwrap_or_else(|| panic!("{line}: {shown}"));
         assert!(!rest.contains(DRY_RUN), "{line}: {shown}");
+        assert!(rest.matches("nothing was done").count() <= 1, "{line}: {shown}");
     }
     demo.stop();
 }
@@ -110,10 +115,14 @@ fn one_command_gives_all_databases_three_replicas() {
 
     demo.does(&words("namespace alter 0 --replicas 3"));
     assert!(demo.does(&words("status --wait")).contains("the groups of 1-15 have one replica"));
-    let report = json(demo.tool(&words("namespace alter 0-15 --replicas 3 --json")));
+    let alter = "namespace alter 0-15 --replicas 3 --all-clusters --json";
+    let late = demo.tool(&words(&format!("{alter} --timeout 1ms")));
+    let text = output_text(&late);
+    assert!(late.status.code() == Some(5) && text.contains("still running in `east`"), "{text}");
+    let report: serde_json::Value = serde_json::from_slice(&late.stdout).unwrap();
     let operations = report["operations"].as_array().unwrap();
-    assert_eq!(operations.len(), 15, "{report}");
-    assert!(operations.iter().all(|it| it["state"] == "done"), "{report}");
+    assert!(operations.len() == 15 && operations[0]["cluster"] == "east", "{report}");
+    assert_eq!(json(demo.tool(&words(alter)))["changed"], false);
     assert!(demo.status_of("east").map.groups.iter().all(|it| it.replicas.len() == 3));
     assert!(!demo.does(&words("status --wait")).contains("one replica"));
     demo.ctl(&["kill", "east-n1"]);

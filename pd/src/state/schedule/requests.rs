@@ -221,7 +221,7 @@ impl State {
         if !lines.is_empty() {
             lines.extend(self.full_sync_warning(|group| group.namespace == info.id));
         }
-        lines.extend(what_shape_means(&name, &before, &after, dry_run));
+        lines.splice(..0, what_shape_means(&name, &before, &after, dry_run));
         let durable = self.durable_mut();
         if after.placement.leader_datacenter != before.placement.leader_datacenter {
             let is_other = |id: &GroupId| {
