@@ -146,6 +146,7 @@ pub fn duration<'de, D: Deserializer<'de>, T: From<Duration>>(from: D) -> Result
 }
 
 /// A [`duration`], or `"never"`.
+#[doc(hidden)]
 pub fn duration_or_never<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
     match Value::deserialize(from)? {
         Value::String(text) if text.trim().eq_ignore_ascii_case("never") => Ok(None),
