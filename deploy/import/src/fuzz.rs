@@ -17,11 +17,19 @@ fn refused<E>(_: E) -> DecodeError {
 }
 
 /// The input is the body of a file, because the checksum would reject every mutation.
-fn read_file(body: &Bytes) -> Result<Bytes, DecodeError> {
+fn open(body: &Bytes) -> Result<[Rdb; 1], DecodeError> {
     let file = Bytes::from(file_of(body));
     let len = file.len() as u64;
-    let files = [Rdb::new(String::new(), Arc::new(file), len).map_err(refused)?];
-    let skipped = Keys::new(&files, Position::START, &|_, _| false).batch();
+    Ok([Rdb::new(String::new(), Arc::new(file), len).map_err(refused)?])
+}
+
+fn skip_file(body: &Bytes) -> Result<Bytes, DecodeError> {
+    Keys::new(&open(body)?, Position::START, &|_, _| false).batch().map_err(refused)?;
+    Ok(body.clone())
+}
+
+fn read_file(body: &Bytes) -> Result<Bytes, DecodeError> {
+    let files = open(body)?;
     let mut keys = Keys::new(&files, Position::START, &|_, _| true);
     while let Some((_, records)) = keys.batch().map_err(refused)? {
         for record in records {
@@ -29,7 +37,7 @@ fn read_file(body: &Bytes) -> Result<Bytes, DecodeError> {
             assert!(digest.is_ok(), "a value that passed the check can be read again");
         }
     }
-    assert!(skipped.is_ok(), "values that can be read can be skipped");
+    assert!(skip_file(body).is_ok(), "values that can be read can be skipped");
     Ok(body.clone())
 }
 
@@ -57,7 +65,8 @@ pub fn targets() -> Vec<Target> {
     let stream =
         vec!["SELECT 1\r\nCOPY a b DB 2\r\nMOVE a 1\r\nSORT a STORE b\r\nSADD s m\r\n".into()];
     vec![
-        Target::of_bytes("RDB file", vec![SAMPLE_BODY.into(), ARRAYS_BODY.into()], read_file),
+        Target::of_bytes("RDB file", vec![Bytes::from_static(SAMPLE_BODY)], read_file),
+        Target::of_bytes("skipped RDB values", vec![Bytes::from_static(ARRAYS_BODY)], skip_file),
         Target::of_bytes("gzip file", vec![packed(SAMPLE_BODY).into()], read_gzip),
         Target::of_bytes("replication stream", stream, read_stream),
         Target::of_bytes("CLUSTER NODES", vec![cluster::SAMPLE_NODES.into()], read_nodes),
