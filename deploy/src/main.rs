@@ -10,6 +10,7 @@ mod build_kind;
 mod cli;
 #[cfg_attr(not(feature = "lab"), allow(dead_code))]
 mod demo;
+mod dry_run;
 #[cfg(feature = "lab")]
 mod lab;
 mod logging;
@@ -54,7 +55,7 @@ fn main() -> ExitCode {
         Kind::Command => exit_on_closed_stdout(),
     }
     if cli.is_dry_run {
-        admin::dry_run::announce();
+        dry_run::announce();
     }
     let outcome = logging::start(&cli.log, cli.command.kind()).and_then(|()| cli.command.run());
     outcome.unwrap_or_else(|error| {

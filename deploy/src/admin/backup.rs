@@ -209,7 +209,7 @@ fn print_plan(args: &BackupArgs, (cluster, names): (&str, Vec<&str>), out: &str,
         println!("{plan:#}");
     } else if changed {
         println!("would write namespaces {} of `{cluster}` to {out}", join_names(names));
-        crate::admin::dry_run::conclude();
+        crate::dry_run::conclude();
     } else {
         println!("{out} holds this backup already: nothing changes");
     }

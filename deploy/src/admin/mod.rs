@@ -4,7 +4,6 @@ pub mod backup;
 pub mod cert;
 pub mod clean;
 pub mod config;
-pub mod dry_run;
 pub mod events;
 pub mod export;
 pub mod find;

@@ -10,7 +10,6 @@ pub mod logs;
 pub mod size;
 mod split;
 
-use crate::admin::dry_run;
 use crate::admin::find::Selection;
 use crate::admin::namespace::apply::PARTITIONS_DEFAULT;
 use crate::admin::namespace::everywhere::{Everywhere, namespaces};
@@ -21,6 +20,7 @@ use crate::admin::regions::home;
 use crate::admin::regions::outlook::Outlook;
 use crate::admin::restore::sync_guard;
 use crate::admin::table::columns;
+use crate::dry_run;
 use crate::exit::Exit;
 use crate::serve;
 use clap::{Args, Subcommand, ValueEnum};

@@ -1,8 +1,8 @@
 //! How operator commands find the PDs from their flags.
 
-use crate::admin::dry_run;
 use crate::admin::hints::Hints;
 use crate::admin::state::{ClusterState, StateFile};
+use crate::dry_run;
 use crate::exit::Exit;
 use clap::Args;
 use flotilla_net::tls::TlsFiles;

@@ -52,7 +52,7 @@ impl Cli {
         let with_help = |_| help::grouped(command()).get_matches();
         let matches = command().try_get_matches().unwrap_or_else(with_help);
         let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        Cli { is_dry_run: crate::admin::dry_run::is_requested(&matches), ..cli }
+        Cli { is_dry_run: crate::dry_run::is_requested(&matches), ..cli }
     }
 }
 

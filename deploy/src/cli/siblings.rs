@@ -1,7 +1,7 @@
 //! Walks the subcommands, and checks that similar ones take the same flags.
 
 use super::Cli;
-use crate::admin::dry_run;
+use crate::dry_run;
 use clap::{Command, CommandFactory};
 
 /// The words and the definition of every subcommand that can run.

@@ -132,7 +132,7 @@ async fn apply(
         });
         println!("{}", serde_json::to_string_pretty(&result)?);
     } else if args.dry_run {
-        crate::admin::dry_run::conclude();
+        crate::dry_run::conclude();
     } else if steps.is_empty() {
         println!("nothing was changed");
     }

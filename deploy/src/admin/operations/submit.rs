@@ -5,10 +5,10 @@
 
 use super::settle::settle;
 use super::{POLL_INTERVAL, SILENCE_MAX};
-use crate::admin::dry_run;
 use crate::admin::find::Known;
 use crate::admin::hints::Hints;
 use crate::admin::pds::Operator;
+use crate::dry_run;
 use crate::exit::{self, Exit};
 use crate::progress::Progress;
 use crate::serve;

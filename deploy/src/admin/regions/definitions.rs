@@ -157,7 +157,7 @@ async fn copy(
         }
     }
     if dry_run {
-        crate::admin::dry_run::conclude();
+        crate::dry_run::conclude();
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -56,7 +56,7 @@ pub fn run(Command::Repair(args): Command, other_copies: OtherCopies) -> anyhow:
     }
     let repair = flotilla_node::repair(&config, standalone, args.yes).map_err(super::explain)?;
     if repair.is_pending {
-        crate::admin::dry_run::announce();
+        crate::dry_run::announce();
     }
     for line in &repair.lines {
         println!("{line}");

@@ -42,7 +42,7 @@ pub fn run(args: &SplitArgs) -> anyhow::Result<ExitCode> {
     let clusters = pds::clusters(args.operator.state())?;
     let dry_run = args.operator.dry_run || !(args.yes || args.cancel);
     if dry_run && !args.json {
-        crate::admin::dry_run::announce();
+        crate::dry_run::announce();
     }
     serve::block_on(async {
         let (report, stop) = (Report::new(Terminal { json: args.json }, dry_run), Stop::listen()?);
