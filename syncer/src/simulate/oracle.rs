@@ -287,7 +287,7 @@ impl World {
     }
 
     /// Checks that all live clusters show the oracle's data, now and at later times. After a fence
-    /// a key may differ from the oracle by a [`Case`], but not between the clusters.
+    /// a key may differ from the oracle by a `Case`, but not between the clusters.
     pub fn check_converged(&self) -> Step {
         self.exempt_keys().map(drop)
     }

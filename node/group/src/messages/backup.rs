@@ -87,7 +87,7 @@ pub enum Call {
     /// As [`Call::Open`], for the rows that this node has kept from before a rewind. The answer is
     /// [`Answer::Gone`] if it has none, and a node of a release before 0.5.0 refuses.
     OpenKept { session: u64, group: GroupId, before: RewindStart },
-    /// As [`Call::Rows`], for the rows that a split copies: see [`split_rows`].
+    /// As [`Call::Rows`], for the rows that a split copies: see `split::rows`.
     SplitRows { session: u64, group: GroupId, from: Bytes },
     /// Waits briefly until the node has a map of this epoch or a later one. A node of a release
     /// before 0.6.0 refuses.
