@@ -81,7 +81,14 @@ impl Pair {
     /// How many writes a region must have applied to show `seen`. A state can recur, such as that
     /// of no keys, so this is the lowest number that is possible.
     pub fn progress(&self, region: Region, seen: &State) -> Option<usize> {
-        (self.held_by(region)..=self.writes.len()).find(|writes| self.state(*writes) == seen)
+        let held = self.held_by(region);
+        let progress = (held..=self.writes.len()).find(|writes| self.state(*writes) == seen)?;
+        // The count of a HyperLogLog does not say which of several regions' additions it includes.
+        let is_count = seen.iter().flatten().any(|it| it.ty == Type::HyperLogLog);
+        let additions = self.writes[held..].iter().filter(|it| it.change.merges);
+        let origins = BTreeSet::from_iter(additions.map(|it| it.region));
+        let is_part = held < progress && progress < self.writes.len();
+        (!(is_count && is_part && origins.len() > 1)).then_some(progress)
     }
 
     /// Whether a region may show all writes although it lacks one: a later write from another region

@@ -383,3 +383,18 @@ fn only_a_reply_that_rules_out_a_change_voids_a_write() {
         assert_eq!(found, expected, "{name} {reply:?}");
     }
 }
+
+#[test]
+fn the_count_of_a_hyperloglog_proves_no_concurrent_addition() {
+    let add = |member: &str| [Action::Put(Type::HyperLogLog, member.to_owned(), String::new())];
+    let mut run = Run::with(Mode::NoHome, &add("m0"));
+    for (region, member) in [(WEST, "m1"), (EAST, "m2")] {
+        run.write(region, &add(member), ACKNOWLEDGED);
+        run.model.pairs[0].writes.last_mut().unwrap().change.merges = true;
+    }
+    assert_eq!(run.show(EAST, 2), None, "east counts its own addition");
+    run.wipe(WEST);
+    assert_eq!(run.judge(&run.state(2), &[]), Some(vec![Exemption::Destroyed]));
+    assert_eq!(run.judge(&run.state(1), &[]), None);
+    assert_eq!(run.show(NORTH, 3), Some(3));
+}
