@@ -271,6 +271,9 @@ fn caches_batches_leaderboards_and_quotas_keep_their_guarantees_through_a_cut() 
         );
     };
     west.step("Leaderboards", "score", &[]);
+    let missing = "for i = 1, 2000 do redis.call('DEL', '{k}' .. ARGV[1] .. i) end";
+    let refusal = west.redis.try_call(&["EVAL", missing, "1", "{k}", &"x".repeat(60_000)]);
+    assert!(refusal.unwrap_err().contains("split it"), "missed deletes count as memory");
     demo.verify_equal();
 
     demo.ctl(&["cut", "east", "west"]);

@@ -63,6 +63,8 @@ fn lists_take_a_cluster_and_changes_take_all_clusters_and_numbers() {
     for line in ["snapshot 0", "purge-log 0-2", "end-loading 0", "sync 0-15"] {
         demo.does(&words(&format!("namespace {line} --cluster east")));
     }
+    demo.wait_healthy();
+    assert!(demo.does(&words("verify --namespace 0")).contains("default: equal"));
     assert!(demo.does(&words("namespace drop 0 --yes --cluster east")).contains("nothing changes"));
     demo.stop();
 }
@@ -127,5 +129,24 @@ fn one_command_gives_all_databases_three_replicas() {
     assert!(!demo.does(&words("status --wait")).contains("one replica"));
     demo.ctl(&["kill", "east-n1"]);
     demo.redis("east", 1).becomes(&["GET", "k"], "v");
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn an_operation_that_cannot_be_observed_has_no_json() {
+    let _machine = light();
+    let demo = start("--datacenters east --nodes 1");
+    (0..2).for_each(|_| drop(demo.ctl(&["add-node", "east"])));
+    demo.wait_healthy();
+    demo.ctl(&["pause", "east-n2"]);
+    let alter = format!("namespace alter 0 --replicas 3 --json --state {}", demo.state);
+    let alter = std::thread::spawn(move || flotilla(&words(&alter)));
+    demo.status_says("(alter namespace default) is running");
+    demo.ctl(&["kill", "east-pd"]);
+    let output = alter.join().unwrap();
+    let text = output_text(&output);
+    assert!(text.contains("recorded, but unobservable") && output.stdout.is_empty(), "{text}");
+    demo.ctl(&["resume", "east-n2"]);
     demo.stop();
 }

@@ -36,8 +36,10 @@ impl DataDir {
     fn repair(&self, more: &[&str]) -> String {
         let output =
             flotilla(&[&["node", "repair", "--dir", self.dir.to_str().unwrap()], more].concat());
-        assert!(output.status.success(), "{}", output_text(&output));
-        output_text(&output)
+        let text = output_text(&output);
+        assert!(output.status.success(), "{text}");
+        assert_eq!(output.stdout.starts_with(b"dry run"), text.contains("with --yes"), "{text}");
+        text
     }
 
     /// Repairs, and returns the keys that are missing afterwards. The node takes writes again.
