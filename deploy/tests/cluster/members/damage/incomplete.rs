@@ -408,6 +408,34 @@ fn a_fenced_region_brings_back_the_writes_that_no_peer_could_refill() {
 }
 
 #[test]
+fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
+    let _machine = light();
+    let demo = filled_with(THREE_REGIONS, None);
+    let (others, token) = (["west", "north"], demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]));
+    for region in others {
+        demo.redis(region, 0).becomes(&["FLOTILLA", "AFTER", &token, "200"], "OK");
+    }
+    demo.ctl(&["isolate", "east"]);
+    for region in others {
+        demo.does(&["link", "fence", "east", "--cluster", region]);
+    }
+    others.into_iter().for_each(|region| damage(&demo, region));
+    others.into_iter().for_each(|region| repair(&demo, region));
+    let _nodes = others.map(|region| start(&demo, region));
+    for region in others {
+        // The reply waits for the end of the refill.
+        demo.redis(region, 0).becomes(&["FLOTILLA", "AFTER", &token, "200"], "OK");
+    }
+    assert!(!missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
+    demo.ctl(&["heal"]);
+    demo.does(&["link", "rejoin", "east"]);
+    for region in ["east", "west", "north"] {
+        has_all_keys(&demo, region, 0);
+    }
+    demo.stop();
+}
+
+#[test]
 fn a_failback_saves_the_writes_that_no_peer_could_refill() {
     let _machine = light();
     let (demo, _west) = refilled_by_a_lagging_peer(Some(&[]));

@@ -534,6 +534,27 @@ fn a_refilled_group_does_not_vouch_for_what_only_a_fenced_peer_could_have_sent()
 }
 
 #[test]
+fn a_group_does_not_vouch_for_slots_that_its_source_has_lost_too() {
+    for (their_hole, expected) in
+        [(HOLE, true), (SlotRange { first: Slot(8), last: Slot(9) }, false)]
+    {
+        let mut solo = having([1500, 1500]);
+        solo.set_peers(2, &[3], &[2]);
+        lose(&mut solo, &[HOLE]);
+        let holes = Some(vec![their_hole]);
+        full_sync(&mut solo, SyncSnapshotMeta { holes, ..between_peers(3, 1500) }, |_| ());
+        assert!(!is_incomplete(&solo));
+        let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+        let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+        for writer in [1, 2, 3] {
+            let stamp = sample::stamp(1000, writer);
+            assert_eq!(cut.skips(HOLE.first, stamp), expected, "{writer}");
+            assert!(!cut.skips(Slot(8), stamp));
+        }
+    }
+}
+
+#[test]
 fn a_lagging_group_does_not_vouch_for_the_holes_of_the_watermark_that_it_takes_over() {
     let mut solo = having([1200, 1500]);
     solo.set_peers(2, &[3], &[2]);

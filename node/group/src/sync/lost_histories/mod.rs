@@ -17,8 +17,10 @@
 //!
 //! 6. A full sync adds an entry for its holes, if its watermark of a fenced cluster is ahead of the
 //!    other copy's. Only the fenced cluster may still have the writes in between.
+//! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
+//!    that any cluster has written there. Rule 3 does not count what a copy had in its holes.
 //!
-//! With a home only rule 6 adds entries, and the file of a cluster that was cut off gets their
+//! With a home only rules 6 and 7 add entries, and the file of a cluster that was cut off gets their
 //! writes. The row needs format level 6.
 
 #[cfg(test)]
@@ -40,6 +42,7 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
+use std::collections::BTreeMap;
 use std::io;
 
 const VERSION: u8 = 1;
@@ -206,7 +209,29 @@ impl LostHistories {
         left.into_iter().for_each(|slots| self.add(LostHistory { cluster, slots, gap }));
     }
 
-    /// Rules 2, 3 and 6.
+    /// Rule 7.
+    fn add_shared_holes(&mut self, own: ClusterId, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
+        let Merged { cut, cursors, holes } = merged;
+        if set.fenced.is_empty() && cut.fenced.is_empty() {
+            return;
+        }
+        // The watermark of a cluster that is away does not advance, and could never pass `now`.
+        let mut ends = BTreeMap::new();
+        for it in SourceWatermark::of(cursors).iter().chain(&cut.heard) {
+            let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
+            *end = it.closed.hlc.max(*end);
+        }
+        ends.extend([(own, now), (cut.origin.cluster, cut.closed.hlc)]);
+        let theirs = cut.holes.iter().flatten();
+        for slots in theirs.flat_map(|theirs| holes.iter().filter_map(|it| it.common(theirs))) {
+            for (&cluster, &end) in ends.iter().filter(|(_, end)| **end > Hlc::ZERO) {
+                let gap = Gap { after: Hlc::ZERO, before: after(end) };
+                self.add(LostHistory { cluster, slots, gap });
+            }
+        }
+    }
+
+    /// Rules 2, 3, 6 and 7.
     fn merge(&mut self, context: &GroupContext, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
         let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
         let is_fenced = |it: &&SourceWatermark| {
@@ -225,6 +250,7 @@ impl LostHistories {
             let holes = Vec::from_iter(shared);
             heard.iter().filter(is_fenced).for_each(|ahead| self.add_holes(&holes, ahead, other));
         }
+        self.add_shared_holes(context.origin.cluster, now, set, merged);
         let is_alike = cut.home.is_some() == self.has_home;
         for lost in Self::of_snapshot(cut).into_iter().filter(|_| is_alike) {
             if let Some(slots) = lost.slots.common(&context.slots) {
@@ -235,9 +261,13 @@ impl LostHistories {
                 self.shorten(lost.cluster, slots, lost.gap.after);
             }
         }
-        for (heard, copy) in [(&ours, context.slots), (&cut.heard, cut.slots)] {
-            for (it, slots) in heard.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
-                self.shorten(it.origin.cluster, slots, it.closed.hlc);
+        for (heard, copy, holes) in
+            [(&ours, context.slots, merged.holes), (&cut.heard, cut.slots, their_holes)]
+        {
+            for it in heard {
+                let mut whole = Vec::from_iter(it.slots.common(&copy));
+                holes.iter().for_each(|hole| _ = cursor::take_slots(&mut whole, *hole));
+                whole.into_iter().for_each(|at| self.shorten(it.origin.cluster, at, it.closed.hlc));
             }
         }
     }
