@@ -50,8 +50,8 @@ const MEASURE: Duration = Duration::from_secs(1);
 /// For this many times the pace, a status serves further requests of PDs and members.
 const STATUS_PACES: u32 = 4;
 
-/// How often a PD with automatic homes tests its store. It answers no other voter while the write
-/// hangs, so the status shows a bad disk before a takeover needs it.
+/// How often a PD with peers tests its store. It answers nobody while the write hangs, so the status
+/// shows a bad disk before a takeover, a fence or a rejoin needs it.
 const STORE_TEST: Duration = Duration::from_secs(5);
 
 /// New events that wait for the history's next sample: more than the store keeps.
@@ -346,9 +346,7 @@ impl Driver {
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let (mut measured, mut tested) = (Instant::now(), Instant::now());
         loop {
-            if tested.elapsed() >= STORE_TEST
-                && state.votes().keys().any(|it| state.is_automatic(it))
-            {
+            if tested.elapsed() >= STORE_TEST && !state.map().peers.is_empty() {
                 self.store
                     .commit(reign, vec![Change { key: "unused".into(), value: None }])
                     .await?;
@@ -499,14 +497,24 @@ mod tests {
     use crate::state::Bootstrap;
     use crate::state::durable::Records;
     use crate::store::embedded::EmbeddedStore;
+    use flotilla_topology::api::PeerCluster;
     use flotilla_topology::ids::Incarnation;
     use futures::future::{BoxFuture, FutureExt, pending};
     use parking_lot::Mutex;
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     /// Lets PD lead once, until `ended`.
     struct Once {
         store: EmbeddedStore,
         ended: Mutex<Option<CancellationToken>>,
+        hangs: AtomicBool,
+    }
+
+    impl Once {
+        fn open(dir: &tempfile::TempDir) -> Arc<Once> {
+            let store = EmbeddedStore::open(dir.path()).unwrap();
+            Arc::new(Once { store, ended: Mutex::default(), hangs: false.into() })
+        }
     }
 
     impl Store for Once {
@@ -529,7 +537,10 @@ mod tests {
             reign: &'a Reign,
             changes: Vec<Change>,
         ) -> BoxFuture<'a, Result<(), StoreError>> {
-            self.store.commit(reign, changes)
+            match self.hangs.load(Ordering::Relaxed) {
+                true => pending().boxed(),
+                false => self.store.commit(reign, changes),
+            }
         }
 
         fn resign(&self, reign: Reign) -> BoxFuture<'_, ()> {
@@ -567,8 +578,30 @@ mod tests {
         }
     }
 
+    /// All drivers of a process set the same gauges.
+    static ONE_DRIVER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+
+    #[tokio::test]
+    async fn an_idle_pd_with_a_peer_and_no_home_stops_answering_when_its_store_hangs() {
+        let _alone = ONE_DRIVER.lock().await;
+        let dir = tempfile::tempdir().unwrap();
+        let store = Once::open(&dir);
+        let west = PeerCluster { id: ClusterId(2), name: "west".into(), ..Default::default() };
+        let settings = Settings { peers: vec![west], ..settings() };
+        let (driver, handle) = Driver::new(settings, store.clone(), CancellationToken::new());
+        let running = tokio::spawn(driver.run());
+        handle.watch().wait_for(Option::is_some).await.unwrap();
+        assert!(handle.record(Vec::new()).await);
+        store.hangs.store(true, Ordering::Relaxed);
+        tokio::time::sleep(STORE_TEST + 2 * TICK).await;
+        let status = tokio::time::timeout(MEASURE, handle.ask(PdRequest::Status)).await;
+        assert!(status.is_err(), "it still answers");
+        running.abort();
+    }
+
     #[tokio::test]
     async fn who_leads_no_more_tells_of_no_problems() {
+        let _alone = ONE_DRIVER.lock().await;
         let metrics = flotilla_net::http::install_metrics();
         let shows = async |line: &str| {
             let shown = async {
@@ -580,9 +613,7 @@ mod tests {
             assert!(shown.is_ok(), "{line} is not in\n{}", metrics.render());
         };
         let dir = tempfile::tempdir().unwrap();
-        let store = EmbeddedStore::open(dir.path()).unwrap();
-        let store = Arc::new(Once { store, ended: Mutex::default() });
-        let stop = CancellationToken::new();
+        let (store, stop) = (Once::open(&dir), CancellationToken::new());
         let (driver, _handle) = Driver::new(settings(), store.clone(), stop.clone());
         let running = tokio::spawn(driver.run());
         shows("flotilla_pd_leads 1").await;
