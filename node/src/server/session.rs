@@ -216,12 +216,21 @@ impl Session {
         }
     }
 
+    /// Whether the node has no map, or one from before PD has created the first namespace.
+    pub(super) fn awaits_namespaces(&self) -> bool {
+        self.shared.backend.map().is_none_or(|map| map.groups.is_empty() && map.next_group.0 <= 1)
+    }
+
     /// Why a namespace cannot be used.
     pub(super) fn no_namespace(&self, name: &str) -> Reply {
         if self.shared.backend.map().is_none() {
             // Redis uses this prefix while it starts, so clients retry.
             return Reply::error(
                 "LOADING this node has not received its cluster's map yet, try again",
+            );
+        } else if self.awaits_namespaces() {
+            return Reply::error(
+                "LOADING this cluster has not created its databases yet: see `flotilla status`",
             );
         }
         Reply::error(format!(

@@ -153,11 +153,11 @@ pub(super) fn select(session: &mut Session, args: &[Bytes]) -> Reply {
     let Ok(name) = std::str::from_utf8(name) else {
         return Reply::error("ERR a namespace name may contain only a-z A-Z 0-9 . _ -");
     };
-    // Many clients ignore a failed SELECT and go on in database 0. Before the first map it
-    // therefore succeeds, and the commands after it report whether the database exists.
+    // Many clients ignore a failed SELECT and go on in database 0. Before the first namespace
+    // exists it therefore succeeds, and the commands after it report whether the database exists.
     let backend = &session.shared.backend;
     let may_exist =
-        flotilla_topology::database::database_number(name).is_some() && backend.map().is_none();
+        flotilla_topology::database::database_number(name).is_some() && session.awaits_namespaces();
     if name != DEFAULT_NAMESPACE && !may_exist && backend.namespace(name).is_none() {
         if integer(given).is_some() && session.client_port == ClientPort::Cluster {
             return Reply::error("ERR SELECT is not allowed in cluster mode");

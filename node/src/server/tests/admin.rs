@@ -43,7 +43,7 @@ async fn the_slow_log_has_every_kind_of_command_and_no_password() {
 
 #[tokio::test]
 async fn a_stalled_command_is_a_latency_spike() {
-    let fake = Fake::build(0, true);
+    let fake = Fake::build(0, Some(map()));
     let (_server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
     talk(plain, b"CONFIG SET latency-monitor-threshold 30\r\n").await;
     let mut client = Client::connect(plain).await;

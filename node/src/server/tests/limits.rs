@@ -315,7 +315,7 @@ async fn idle_clients_are_closed_if_a_timeout_is_set() {
 
 #[tokio::test]
 async fn shutdown_finishes_commands_in_flight() {
-    let fake = Fake::build(0, true);
+    let fake = Fake::build(0, Some(map()));
     let (server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
     let mut idle = Client::connect(plain).await;
     let mut busy = Client::connect(plain).await;
@@ -343,7 +343,7 @@ async fn shutdown_waits_longer_for_writes_than_for_reads() {
         ("MULTI\r\nSET a 1\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n", true),
         ("GET a", "$-1\r\n", false),
     ] {
-        let fake = Fake::build(0, true);
+        let fake = Fake::build(0, Some(map()));
         let (server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
         let mut client = Client::connect(plain).await;
         client.send(format!("{line}\r\n").as_bytes()).await;

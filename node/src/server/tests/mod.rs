@@ -58,15 +58,15 @@ pub(super) struct Fake {
     pub(super) begun: AtomicUsize,
     /// Releases the replies to transactions on the key `provisional`.
     releases: Mutex<Vec<oneshot::Sender<bool>>>,
-    with_map: bool,
+    map: Option<Arc<ClusterMap>>,
 }
 
 impl Fake {
     pub(super) fn new() -> Arc<Fake> {
-        Fake::build(Semaphore::MAX_PERMITS, true)
+        Fake::build(Semaphore::MAX_PERMITS, Some(map()))
     }
 
-    pub(super) fn build(permits: usize, with_map: bool) -> Arc<Fake> {
+    pub(super) fn build(permits: usize, map: Option<ClusterMap>) -> Arc<Fake> {
         let gate = Semaphore::new(permits);
         Arc::new(Fake {
             data: Mutex::default(),
@@ -74,7 +74,7 @@ impl Fake {
             gate,
             begun: AtomicUsize::new(0),
             releases: Mutex::default(),
-            with_map,
+            map: map.map(Arc::new),
         })
     }
 
@@ -173,15 +173,16 @@ impl Backend for Fake {
     }
 
     fn namespace(&self, name: &str) -> Option<NamespaceId> {
+        self.map.as_ref().filter(|map| !map.groups.is_empty())?;
         match name {
-            "default" if self.with_map => Some(NamespaceId(1)),
-            "jobs" if self.with_map => Some(NamespaceId(2)),
+            "default" => Some(NamespaceId(1)),
+            "jobs" => Some(NamespaceId(2)),
             _ => None,
         }
     }
 
     fn map(&self) -> Option<Arc<ClusterMap>> {
-        self.with_map.then(|| Arc::new(map()))
+        self.map.clone()
     }
 
     fn directory(&self, map: &ClusterMap, _: &NamespaceInfo) -> Directory {

@@ -91,7 +91,7 @@ async fn transactions_execute_before_earlier_replies_are_released() {
 async fn a_shared_connection_goes_on_while_its_replies_are_held() {
     const WRITE: &[u8] = b"MULTI\r\nSET provisional v\r\nEXEC\r\n";
     for last in ["PING\r\n", "QUIT\r\n", "CLIENT SETNAME a\r\n", "*x\r\n", ""] {
-        let fake = Fake::build(0, true);
+        let fake = Fake::build(0, Some(map()));
         let (_server, plain, _) = start(fake.clone(), ServerConfig::default()).await;
         let mut client = Client::connect(plain).await;
         client.send(b"SET k v\r\n").await;

@@ -68,7 +68,7 @@ async fn the_port_serves_no_data_and_takes_no_message() {
 
 #[tokio::test]
 async fn a_node_without_a_map_calls_no_name_unknown() {
-    let (_server, port) = start(Fake::build(0, false)).await;
+    let (_server, port) = start(Fake::build(0, None)).await;
     answers(port, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "-IDONTKNOW").await;
     answers(port, "SUBSCRIBE +switch-master", ":1\r\n").await;
 }

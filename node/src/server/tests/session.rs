@@ -212,7 +212,7 @@ async fn the_cluster_port_reports_the_partition_map() {
 
 #[tokio::test]
 async fn a_node_without_a_map_asks_to_try_again() {
-    let fake = Fake::build(0, false);
+    let fake = Fake::build(0, None);
     let (_server, plain, cluster) = start(fake, ServerConfig::default()).await;
     let line = "-LOADING this node has not received its cluster's map yet, try again\r\n";
     assert_eq!(
@@ -220,6 +220,21 @@ async fn a_node_without_a_map_asks_to_try_again() {
         format!("{line}+OK\r\n{line}")
     );
     assert_eq!(talk(cluster, b"CLUSTER SLOTS\r\nCLUSTER NODES\r\n").await, line.repeat(2));
+}
+
+#[tokio::test]
+async fn a_cluster_asks_to_try_again_only_until_it_has_had_a_namespace() {
+    let loading =
+        "-LOADING this cluster has not created its databases yet: see `flotilla status`\r\n";
+    for (next_group, selected, read) in
+        [(1, "+OK\r\n", loading), (5, "-ERR DB index is out of range\r\n", "-ERR there is no")]
+    {
+        let mut empty = ClusterMap::new(ClusterId(1), "east");
+        empty.next_group = GroupId(next_group);
+        let (_server, plain, _) = start(Fake::build(0, Some(empty)), ServerConfig::default()).await;
+        let replies = talk(plain, b"SELECT 3\r\nGET a\r\n").await;
+        assert!(replies.starts_with(&format!("{selected}{read}")), "{replies}");
+    }
 }
 
 #[tokio::test]
