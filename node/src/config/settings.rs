@@ -255,9 +255,21 @@ impl Options {
         let needs_certificate = config.client_tls.as_ref().is_some_and(|tls| {
             tls.ca.is_some() && !tls.client_cert_optional && !tls.allow_plaintext
         });
-        let ports = [&config.listen.resp, &config.listen.cluster_resp];
-        let ports = ports.into_iter().chain(&config.api.listen).map(String::as_str);
-        let open: Vec<_> = ports.filter(|it| !it.is_empty() && !is_loopback(it)).collect();
+        let host = config.listen.resp.rsplit_once(':').map(|(host, _)| host);
+        let beside_plain = [
+            config.replica_port,
+            self.forwarding_port,
+            self.sentinel_port,
+            self.sentinel_replica_port,
+        ];
+        let beside_plain = beside_plain.map(|port| Some(format!("{}:{}", host?, port?)));
+        let ports = [&config.listen.resp, &config.listen.cluster_resp].into_iter();
+        let ports = ports.chain(beside_plain.iter().flatten()).chain(&config.api.listen);
+        let open = ports.filter(|it| !it.is_empty() && !is_loopback(it));
+        let open = Vec::from_iter(open.map(|address| match address.strip_suffix(":0") {
+            Some(host) => format!("a free port of {host}"),
+            None => address.clone(),
+        }));
         (!open.is_empty() && !self.protected_mode && !needs_certificate).then(|| {
             format!(
                 "remote clients need no password at {}: set requirepass_file or protected_mode",

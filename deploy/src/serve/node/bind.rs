@@ -61,5 +61,9 @@ mod tests {
             let settings = apply(bind, bind.is_some());
             assert_eq!(settings.warning_without_password().is_some(), warns, "{bind:?}");
         }
+        let mut open = apply(Some("0.0.0.0"), true);
+        (open.options.forwarding_port, open.options.sentinel_port) = (Some(7390), Some(0));
+        let warning = open.warning_without_password().unwrap();
+        assert!(warning.contains("0.0.0.0:7390, a free port of 0.0.0.0"), "{warning}");
     }
 }
