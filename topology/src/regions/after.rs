@@ -233,7 +233,10 @@ impl Case<'_> {
             return None;
         }
         if policy.strict {
-            let stops = self.home_gets(home, Defect::Unconfirmed, "");
+            let mut stops = self.home_gets(home, Defect::Unconfirmed, "");
+            if self.regions.condition(home, self.namespace).has(Defect::Unconfirmed) {
+                stops.tail = " stay stopped until another region confirms them".to_owned();
+            }
             return Some(Finding { is_unavoidable: left.is_empty(), ..stops });
         }
         let wait = match policy.alone_after_ms {

@@ -5,7 +5,7 @@
 
 use super::summary::Sentence;
 use super::{Defect, Question, Regions, Severity, Statement};
-use crate::api::{ClusterStatus, Facts, HomeState, LosslessTakeover};
+use crate::api::{ClusterStatus, Facts, HomeState, LosslessTakeover, Standing};
 use crate::ids::ClusterId;
 use serde::Serialize;
 
@@ -93,7 +93,7 @@ impl Regions<'_> {
     }
 
     /// Whether every cluster says that a database is empty.
-    fn is_empty(&self, database: &str) -> bool {
+    pub(super) fn is_empty(&self, database: &str) -> bool {
         let says_so = |facts: &Facts| facts.empty_databases.iter().any(|it| it == database);
         self.clusters().iter().all(|id| self.facts.get(id).is_some_and(says_so))
     }
@@ -234,4 +234,34 @@ fn serves(own: &ClusterStatus, peer: ClusterId, namespace: &str) -> bool {
         groups.remove(&link.group);
     }
     groups.is_empty()
+}
+
+impl<'a> Regions<'a> {
+    /// The namespaces in which the rejoin of `returning` can lose writes if `holder` has keys there.
+    #[doc(hidden)]
+    pub fn exposed(&self, returning: &str, holder: &str) -> Vec<&'a str> {
+        let mut names = Vec::new();
+        for (id, &at) in &self.statuses {
+            let spared = &self.facts[id].spared;
+            for info in at.map.namespaces.iter().filter(|info| info.spec.synced) {
+                let is_exposed = at.map.peers.iter().any(|peer| match peer.standing {
+                    Standing::Live => false,
+                    Standing::Fenced if peer.name == returning => {
+                        holder == returning
+                            && !spared.iter().any(|it| it.includes(peer.id, info.id))
+                    }
+                    // A rejoin adopts the fence of a third cluster, and spares nothing. That cluster
+                    // may be down, so keys in any copy count.
+                    Standing::Fenced => true,
+                    // Of two rejoins that overlap, one may make a fence.
+                    Standing::Returning => at.map.name == returning,
+                });
+                let name = info.spec.name.as_str();
+                if is_exposed && self.home(name).is_none() && !names.contains(&name) {
+                    names.push(name);
+                }
+            }
+        }
+        names
+    }
 }

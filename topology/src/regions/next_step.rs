@@ -3,6 +3,7 @@
 use super::remedy::await_takeover;
 use super::{Action, Crisis, CrisisKind, Regions, Severity, Statement, is_down};
 use crate::api::{ClusterStatus, HomeState, Problem, Topic};
+use crate::database::join_names;
 use crate::ids::ClusterId;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -144,8 +145,18 @@ impl Regions<'_> {
             {
                 (NextStep::Wait, format!("Wait: `{name}` is rejoining."))
             }
-            Some(Action::Failback(_) | Action::Rejoin(_)) => {
-                (NextStep::Remedy, self.worded(crisis.steps.with_action(Action::Recover)).0)
+            Some(Action::Failback(name) | Action::Rejoin(name)) => {
+                let mut text = self.worded(crisis.steps.with_action(Action::Recover)).0;
+                // Only the nodes know whether a copy has keys.
+                let exposed = self.exposed(name, name).into_iter().filter(|it| !self.is_empty(it));
+                let exposed = Vec::from_iter(exposed);
+                if !exposed.is_empty() {
+                    let names = join_names(exposed);
+                    text += &format!(
+                        " It stops and explains if the rejoin can lose writes to `{names}`."
+                    );
+                }
+                (NextStep::Remedy, text)
             }
             _ if crisis.steps.waits() => (NextStep::Wait, advice.to_owned()),
             _ => (NextStep::Remedy, advice.to_owned()),

@@ -109,6 +109,9 @@ fn recover_rejoins_a_fenced_cluster_unless_it_has_keys_without_a_home() {
     select(demo.redis("east", 0), "2").becomes(&["SET", "kept", "v"], "OK");
     let mut west = select(demo.redis("west", 0), "1");
     west.becomes(&["SET", "exposed", "v"], "OK");
+    demo.status_says(
+        "`flotilla recover`. It stops and explains if the rejoin can lose writes to `1",
+    );
     demo.refuses(&["recover", "--yes"], "may not survive the rejoin");
     assert_eq!(west.call(&["DEL", "exposed"]), "1");
     assert_eq!(recover(&demo, "--yes")["changed"], true);

@@ -61,6 +61,15 @@ fn every_way_to_lose_the_last_standby_stops_a_strict_home() {
 }
 
 #[test]
+fn a_fence_does_not_stop_writes_that_have_stopped() {
+    let mut all = waiting(true);
+    all[0].facts.unconfirmed = vec!["jobs".into()];
+    let found = Regions::of(&all).after(EAST, Change::Fence(WEST), &[Question::Write]);
+    let text = "writes to `jobs` stay stopped until another region confirms them";
+    assert_eq!((found[0].answer, found[0].text.as_str()), (No, text));
+}
+
+#[test]
 fn a_third_region_confirms_only_while_its_link_is_live() {
     let mut all = waiting(true);
     all[0].map.peers.push(PeerCluster { id: THIRD, ..Default::default() });

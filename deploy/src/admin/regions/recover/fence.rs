@@ -8,7 +8,7 @@ use anyhow::Context;
 use flotilla_backup::restore;
 use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::report::Report;
-use flotilla_topology::api::{Standing, Status};
+use flotilla_topology::api::Status;
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
@@ -49,9 +49,9 @@ pub async fn at_risk<'a>(
     statuses: &'a [Status],
     returning: &str,
 ) -> anyhow::Result<Vec<&'a str>> {
-    let mut names = Vec::new();
+    let (regions, mut names) = (Regions::of(statuses), Vec::new());
     for holder in statuses {
-        let exposed = exposed(statuses, returning, &holder.map.name);
+        let exposed = regions.exposed(returning, &holder.map.name);
         if exposed.is_empty() {
             continue;
         }
@@ -67,30 +67,4 @@ pub async fn at_risk<'a>(
         }
     }
     Ok(names)
-}
-
-/// The namespaces that the rejoin of `returning` puts at risk if `holder` has keys in them.
-pub fn exposed<'a>(statuses: &'a [Status], returning: &str, holder: &str) -> Vec<&'a str> {
-    let (regions, mut names) = (Regions::of(statuses), Vec::new());
-    for at in statuses {
-        for info in at.map.namespaces.iter().filter(|info| info.spec.synced) {
-            let is_exposed = at.map.peers.iter().any(|peer| match peer.standing {
-                Standing::Live => false,
-                Standing::Fenced if peer.name == returning => {
-                    holder == returning
-                        && !at.facts.spared.iter().any(|it| it.includes(peer.id, info.id))
-                }
-                // A rejoin adopts the fence of a third cluster, and spares nothing. That cluster
-                // may be down, so keys in any copy count.
-                Standing::Fenced => true,
-                // Of two rejoins that overlap, one may make a fence.
-                Standing::Returning => at.map.name == returning,
-            });
-            let name = info.spec.name.as_str();
-            if is_exposed && regions.home(name).is_none() && !names.contains(&name) {
-                names.push(name);
-            }
-        }
-    }
-    names
 }

@@ -1,4 +1,3 @@
-use super::fence::exposed;
 use super::plan::{Advice, Obstacle, REPEATS_MAX, is_futile};
 use super::step::Step;
 use flotilla_procedures::course::{GIVE_UP_AFTER, STEP_AFTER};
@@ -50,14 +49,15 @@ fn as_home(mut east: Status) -> Status {
 
 #[test]
 fn a_fence_exposes_the_returning_copy_unless_it_has_a_home_or_is_spared() {
-    let fencing = [east_with(Standing::Fenced)];
-    assert_eq!(exposed(&fencing, "west", "west"), ["jobs"]);
-    assert!(exposed(&fencing, "west", "east").is_empty());
-    assert_eq!(exposed(&fencing, "north", "east"), ["jobs"], "north adopts the fence");
+    let east = east_with(Standing::Fenced);
+    let fencing = Regions::of([&east]);
+    assert_eq!(fencing.exposed("west", "west"), ["jobs"]);
+    assert!(fencing.exposed("west", "east").is_empty());
+    assert_eq!(fencing.exposed("north", "east"), ["jobs"], "north adopts the fence");
     let mut sparing = east_with(Standing::Fenced);
     sparing.facts.spared.push(Spared::new(ClusterId(2), [NamespaceId(1)].into()));
     for east in [sparing, as_home(east_with(Standing::Fenced))] {
-        assert!(exposed(&[east], "west", "west").is_empty());
+        assert!(Regions::of([&east]).exposed("west", "west").is_empty());
     }
 }
 
