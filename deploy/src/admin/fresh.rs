@@ -50,7 +50,10 @@ pub async fn wait_until(
 }
 
 /// Marks live members as down unless they have confirmed since `earlier`. Returns whether all have.
-fn discount_unconfirmed(status: &mut ClusterStatus, earlier: Option<&ClusterStatus>) -> bool {
+pub(super) fn discount_unconfirmed(
+    status: &mut ClusterStatus,
+    earlier: Option<&ClusterStatus>,
+) -> bool {
     // A PD of release 0.1.0 counts no heartbeats.
     let Some(health) = &mut status.health else { return true };
     // If another PD has taken over since, all that it has counted came after the question.

@@ -270,6 +270,8 @@ fn a_rebuild_warns_of_fewer_partitions_and_can_take_those_of_the_backup() {
     for _ in 0..2 {
         let output = rebuild("--recreate");
         assert!(output.status.success(), "{}", output_text(&output));
+        let status = output_text(&demo.tool(&["status"]));
+        assert!(!status.contains("has not finished"), "{status}");
     }
     assert_eq!(settings(&demo, "east", "default"), expected);
     assert_alike(&demo);

@@ -2,6 +2,7 @@
 
 use super::{READY_TIMEOUT, Rebuild};
 use crate::admin::backup::access::exit;
+use crate::admin::fresh::discount_unconfirmed;
 use anyhow::bail;
 use flotilla_backup::Report;
 use flotilla_backup::manifest::Namespace;
@@ -11,9 +12,13 @@ use flotilla_client::poll::{Polled, poll_until};
 use flotilla_procedures::clusters::{POLL_INTERVAL, timed_out};
 use flotilla_procedures::report::Report as Steps;
 use flotilla_topology::features::Feature;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{AtRisk, History};
-use futures::future::try_join_all;
-use std::time::Instant;
+use futures::future::{join_all, try_join_all};
+use std::time::{Duration, Instant};
+
+/// How long the nodes may take to tell PD that the rebuild has ended.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Rebuild<'_> {
     /// Ends the rebuild of the namespaces that this run has written, each in the given history.
@@ -26,7 +31,29 @@ impl Rebuild<'_> {
         for (namespace, ..) in written {
             self.finish(namespace, steps).await?;
         }
+        let names = Vec::from_iter(written.iter().map(|it| it.0.name.as_str()));
+        if !names.is_empty() {
+            let all = self.clusters.iter().map(|it| self.await_reports(it.map().cluster, &names));
+            for error in join_all(all).await.into_iter().filter_map(Result::err) {
+                eprintln!("warning: the status may still show the rebuild as running: {error:#}");
+            }
+        }
         written.iter().try_for_each(|(.., counts)| counts.check_whole()).map_err(exit)
+    }
+
+    /// Waits until a PD has heard of the end. Until then its status advises `restore --rollback`.
+    async fn await_reports(&self, id: ClusterId, names: &[&str]) -> anyhow::Result<()> {
+        let first = self.listed.status(id).await?;
+        poll_until(Instant::now() + REPORT_TIMEOUT, POLL_INTERVAL, async || {
+            let mut status = self.listed.status(id).await?;
+            let is_fresh = discount_unconfirmed(&mut status, Some(&first));
+            let mut groups = names.iter().flat_map(|name| status.groups_of(name));
+            Ok(match is_fresh && !groups.any(|it| status.facts.restoring.contains(&it)) {
+                true => Polled::Ready(()),
+                false => Polled::Pending(timed_out("not every node has reported its end")),
+            })
+        })
+        .await
     }
 
     async fn await_delivery(&self, namespace: &Namespace, history: History) -> anyhow::Result<()> {
