@@ -50,6 +50,11 @@ fn an_expiry_that_returns_with_a_fenced_cluster_is_found() {
 }
 
 #[test]
+fn a_fenced_clusters_string_may_survive_a_hash_that_has_expired() {
+    run(501_230, None).unwrap();
+}
+
+#[test]
 fn a_refill_that_is_no_overwrite_is_found() {
     let mut seeds = (1..SEEDS).filter(|seed| scripts::deletes_first(*seed));
     let first = || seeds.find_map(|seed| run(seed, None).err());

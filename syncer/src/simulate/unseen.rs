@@ -250,7 +250,7 @@ impl Comparison<'_> {
     }
 
     /// Whether only the oracle shows an expired value, because a client has changed the expiry of an
-    /// older, unseen value that had survived it in the clusters.
+    /// older, unseen value of any type that had survived it in the clusters.
     fn is_revived_in_oracle(&self, name: &Name) -> bool {
         let Some((_, written)) = self.oracle.value(name) else { return false };
         let mut ends =
@@ -259,7 +259,7 @@ impl Comparison<'_> {
             let mut changes = self.writes(name).filter(|it| matches!(it.change, Change::Expiry(_)));
             changes.any(|it| it.stamp > expiry_stamp(at) && (self.follows_return)(it.stamp))
         };
-        self.unseen(name).any(|it| it.change == Change::Value(name.0) && it.stamp < written)
+        self.unseen(name).any(|it| matches!(it.change, Change::Value(_)) && it.stamp < written)
             && ends.any(is_changed_after)
     }
 
