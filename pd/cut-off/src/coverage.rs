@@ -6,7 +6,7 @@
 //!   again since;
 //! * if a wipe, a restore or a rewind of the write's cluster lies between the two, and the other
 //!   copy has not heard from that cluster since;
-//! * if it was taken over from a copy that had lost the write's slot.
+//! * if it was taken over from a copy that had lost the write's slot, or two copies have lost that.
 
 use flotilla_base::flaws::{self, LaterFlaw};
 use flotilla_group::sync::cursor::SourceGroup;
@@ -70,14 +70,14 @@ impl Coverage<'_> {
 
     pub(super) fn had(&self, slot: Slot, stamp: Stamp) -> bool {
         let (holder, cluster) = (&self.holder.meta, stamp.cluster);
+        if holder.skips(slot, stamp) {
+            return false;
+        }
         if cluster == holder.origin.cluster {
             return stamp.hlc <= self.holder.clock && self.has_kept(slot, stamp);
         }
         if flaws::has_later(LaterFlaw::WatermarkOfAnyIncarnation) {
             return holder.had(slot, stamp);
-        }
-        if holder.skips(slot, stamp) {
-            return false;
         }
         let origins = self.thirds.iter().filter(|it| it.origin.cluster == cluster);
         let gaps = origins.filter(|it| it.slots.contains(slot)).flat_map(|it| &it.gaps);

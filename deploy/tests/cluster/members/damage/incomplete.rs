@@ -13,6 +13,7 @@ const LATER_KEYS: Range<usize> = KEYS..2 * KEYS;
 /// A forwarded write waits 10 s for a home.
 const OUTLASTS_FORWARDING: Duration = Duration::from_secs(30);
 const THREE_REGIONS: &[&str] = &["--datacenters", "east,west,north"];
+const REGIONS: [&str; 3] = ["east", "west", "north"];
 const STRICT: &[&str] = &["--auto", "--wait-regions", "1", "--strict"];
 const WAITING: &[&str] = &["--auto", "--wait-regions", "1"];
 
@@ -41,10 +42,9 @@ fn has_all_keys(demo: &Demo, region: &str, node: usize) {
 fn has_keys(demo: &Demo, region: &str, node: usize, keys: Range<usize>) {
     let mut redis = demo.redis(region, node);
     eventually(&format!("{region} has all keys"), || {
-        match missing(&mut redis, keys.clone()).len() {
-            0 => Ok(()),
-            count => Err(format!("{count} are missing: {}", output_text(&demo.tool(&["status"])))),
-        }
+        let lost = missing(&mut redis, keys.clone());
+        let (Some(first), count) = (lost.first(), lost.len()) else { return Ok(()) };
+        Err(format!("{count} are missing, first {first}: {}", output_text(&demo.tool(&["status"]))))
     });
 }
 
@@ -407,31 +407,68 @@ fn a_fenced_region_brings_back_the_writes_that_no_peer_could_refill() {
     demo.stop();
 }
 
+/// East, west and north each write a third of these.
+const KEYS_OF_THREE: Range<usize> = 0..3 * KEYS;
+
+/// Waits until west and north have all that east has written, and returns the command that did so.
+fn await_writes_of_east(demo: &Demo) -> [String; 4] {
+    let token = demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]);
+    let after = ["FLOTILLA", "AFTER", &token, "200"];
+    ["west", "north"].into_iter().for_each(|it| demo.redis(it, 0).becomes(&after, "OK"));
+    after.map(str::to_owned)
+}
+
+/// Drops the same slots in west and north, and waits until they have refilled each other.
+fn lose_keys_in_both(demo: &Demo, after: &[String; 4]) -> [Process; 2] {
+    let both = ["west", "north"];
+    both.into_iter().for_each(|region| damage(demo, region));
+    both.into_iter().for_each(|region| repair(demo, region));
+    let nodes = both.map(|region| start(demo, region));
+    for region in both {
+        demo.redis(region, 0).becomes(&after.each_ref().map(String::as_str), "OK");
+    }
+    let lost = missing(&mut demo.redis("west", 0), KEYS_OF_THREE);
+    assert!((0..3).all(|writer| lost.iter().any(|key| key / KEYS == writer)), "{lost:?}");
+    nodes
+}
+
 #[test]
 fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
     let _machine = light();
     let demo = filled_with(THREE_REGIONS, None);
-    let (others, token) = (["west", "north"], demo.redis("east", 0).call(&["FLOTILLA", "TOKEN"]));
-    for region in others {
-        demo.redis(region, 0).becomes(&["FLOTILLA", "AFTER", &token, "200"], "OK");
-    }
+    write(&mut demo.redis("west", 0), LATER_KEYS);
+    write(&mut demo.redis("north", 0), 2 * KEYS..3 * KEYS);
+    REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
+    let after = await_writes_of_east(&demo);
     demo.ctl(&["isolate", "east"]);
-    for region in others {
+    for region in ["west", "north"] {
         demo.does(&["link", "fence", "east", "--cluster", region]);
     }
-    others.into_iter().for_each(|region| damage(&demo, region));
-    others.into_iter().for_each(|region| repair(&demo, region));
-    let _nodes = others.map(|region| start(&demo, region));
-    for region in others {
-        // The reply waits for the end of the refill.
-        demo.redis(region, 0).becomes(&["FLOTILLA", "AFTER", &token, "200"], "OK");
-    }
-    assert!(!missing(&mut demo.redis("west", 0), 0..KEYS).is_empty());
+    let _nodes = lose_keys_in_both(&demo, &after);
     demo.ctl(&["heal"]);
     demo.does(&["link", "rejoin", "east"]);
-    for region in ["east", "west", "north"] {
-        has_all_keys(&demo, region, 0);
+    REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_failback_saves_the_keys_that_both_others_have_lost() {
+    let _machine = light();
+    let demo = filled_with(THREE_REGIONS, Some(&[]));
+    for (region, keys) in [("west", LATER_KEYS), ("north", 2 * KEYS..3 * KEYS), ("east", 0..1)] {
+        demo.moves_home(&["switchover", "--to", region]);
+        write(&mut demo.redis(region, 0), keys);
     }
+    let after = await_writes_of_east(&demo);
+    demo.ctl(&["isolate", "east"]);
+    demo.does(&["failover", "--to", "west", "--force"]);
+    let _nodes = lose_keys_in_both(&demo, &after);
+    demo.ctl(&["heal"]);
+    let failback = fail_back(&demo, "east");
+    assert!(failback.status.success(), "{}", output_text(&failback));
+    demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
     demo.stop();
 }
 

@@ -542,13 +542,15 @@ fn a_group_does_not_vouch_for_slots_that_its_source_has_lost_too() {
         solo.set_peers(2, &[3], &[2]);
         lose(&mut solo, &[HOLE]);
         let holes = Some(vec![their_hole]);
+        solo.wall_ms = 3000;
         full_sync(&mut solo, SyncSnapshotMeta { holes, ..between_peers(3, 1500) }, |_| ());
         assert!(!is_incomplete(&solo));
         let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
         let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
-        for writer in [1, 2, 3] {
-            let stamp = sample::stamp(1000, writer);
-            assert_eq!(cut.skips(HOLE.first, stamp), expected, "{writer}");
+        // Cluster 3 has last written at 2,000 ms, and its ticks go on.
+        for (writer, ms) in [(1, 1000), (2, 1000), (3, 1000), (3, 2500)] {
+            let stamp = sample::stamp(ms, writer);
+            assert_eq!(cut.skips(HOLE.first, stamp), expected, "{writer} at {ms}");
             assert!(!cut.skips(Slot(8), stamp));
         }
     }

@@ -8,7 +8,8 @@
 //!    watermark of a peer would not do, since that may come from a reconciliation.
 //! 2. Its sync snapshots carry the list. A receiver keeps the entries as long, and while a cluster
 //!    is away.
-//! 3. Each full sync shortens the entries by what the two copies have of those histories.
+//! 3. Each full sync shortens the entries by what the two copies have of those histories. A copy has
+//!    nothing in its holes, and a watermark inside one of its own entries proves nothing.
 //! 4. A rejoin drops no row whose timestamp lies in an entry of the snapshot.
 //! 5. Those rows must reach the peers, whose watermarks already pass them. So the full syncs compare
 //!    all rows, and the receiver of an entry collects nothing until its peers have its state.
@@ -18,7 +19,7 @@
 //! 6. A full sync adds an entry for its holes, if its watermark of a fenced cluster is ahead of the
 //!    other copy's. Only the fenced cluster may still have the writes in between.
 //! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
-//!    that any cluster has written there. Rule 3 does not count what a copy had in its holes.
+//!    that any cluster has written there.
 //!
 //! With a home only rules 6 and 7 add entries, and the file of a cluster that was cut off gets their
 //! writes. The row needs format level 6.
@@ -193,6 +194,20 @@ impl LostHistories {
         self.all.append(&mut others);
     }
 
+    /// Rule 3, for a copy with these holes and entries whose watermark for `slots` is `had`.
+    fn shorten_by(
+        &mut self,
+        (holes, entries): (&[SlotRange], &[LostHistory]),
+        (cluster, slots, had): (ClusterId, SlotRange, Hlc),
+    ) {
+        let skipping = entries.iter().filter(|it| it.cluster == cluster && it.gap.contains(had));
+        let mut whole = vec![slots];
+        for lacking in skipping.map(|it| &it.slots).chain(holes) {
+            cursor::take_slots(&mut whole, *lacking);
+        }
+        whole.into_iter().for_each(|slots| self.shorten(cluster, slots, had));
+    }
+
     /// Rule 6, for one watermark of a copy with these holes.
     fn add_holes(
         &mut self,
@@ -221,7 +236,9 @@ impl LostHistories {
             let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
             *end = it.closed.hlc.max(*end);
         }
-        ends.extend([(own, now), (cut.origin.cluster, cut.closed.hlc)]);
+        // A group drops an entry of its own writes once all peers have reported a later watermark.
+        // The fenced one may have reported a later one than that of the source's last write.
+        ends.extend([own, cut.origin.cluster].map(|cluster| (cluster, now.max(cut.closed.hlc))));
         let theirs = cut.holes.iter().flatten();
         for slots in theirs.flat_map(|theirs| holes.iter().filter_map(|it| it.common(theirs))) {
             for (&cluster, &end) in ends.iter().filter(|(_, end)| **end > Hlc::ZERO) {
@@ -234,6 +251,7 @@ impl LostHistories {
     /// Rules 2, 3, 6 and 7.
     fn merge(&mut self, context: &GroupContext, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
         let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
+        let (our_entries, their_entries) = (self.all.clone(), Self::of_snapshot(cut));
         let is_fenced = |it: &&SourceWatermark| {
             let cluster = it.origin.cluster;
             let is_so_there = cut.fenced.iter().any(|(fenced, _)| *fenced == cluster);
@@ -252,22 +270,25 @@ impl LostHistories {
         }
         self.add_shared_holes(context.origin.cluster, now, set, merged);
         let is_alike = cut.home.is_some() == self.has_home;
-        for lost in Self::of_snapshot(cut).into_iter().filter(|_| is_alike) {
+        let adopted = their_entries.iter().copied().filter(|_| is_alike);
+        for lost in adopted.clone() {
             if let Some(slots) = lost.slots.common(&context.slots) {
                 self.add(LostHistory { slots, ..lost });
                 self.merged_at = now;
             }
+        }
+        let (we_lack, they_lack) =
+            ((merged.holes, &our_entries[..]), (their_holes, &their_entries[..]));
+        for lost in adopted {
             if let Some(slots) = lost.slots.common(&cut.slots) {
-                self.shorten(lost.cluster, slots, lost.gap.after);
+                self.shorten_by(they_lack, (lost.cluster, slots, lost.gap.after));
             }
         }
-        for (heard, copy, holes) in
-            [(&ours, context.slots, merged.holes), (&cut.heard, cut.slots, their_holes)]
+        for (heard, copy, lacks) in
+            [(&ours, context.slots, we_lack), (&cut.heard, cut.slots, they_lack)]
         {
-            for it in heard {
-                let mut whole = Vec::from_iter(it.slots.common(&copy));
-                holes.iter().for_each(|hole| _ = cursor::take_slots(&mut whole, *hole));
-                whole.into_iter().for_each(|at| self.shorten(it.origin.cluster, at, it.closed.hlc));
+            for (it, slots) in heard.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
+                self.shorten_by(lacks, (it.origin.cluster, slots, it.closed.hlc));
             }
         }
     }
@@ -302,8 +323,11 @@ impl Peers {
 
     /// Rules 1 and 2: whether one of them may have writes of this entry that the group lacks.
     fn may_have(&self, lost: &LostHistory) -> bool {
-        !self.reports.peers_have(lost.cluster, lost.gap.before)
-            || (self.is_any_away && lost.cluster != self.reports.own)
+        let is_own = lost.cluster == self.reports.own;
+        // The watermark of a removed cluster no longer advances.
+        let is_member = is_own || self.reports.told.contains_key(&lost.cluster);
+        (is_member && !self.reports.peers_have(lost.cluster, lost.gap.before))
+            || (self.is_any_away && !is_own)
     }
 }
 

@@ -59,6 +59,29 @@ fn a_survivor_knows_what_a_wiped_cluster_has_lost_until_the_third_one_is_back() 
 }
 
 #[test]
+fn a_copy_shortens_no_entry_by_a_time_that_it_skips_itself() {
+    let mut solo = Solo::linked(&[2, 3]);
+    solo.set_peers(2, &[2], &[3]);
+    let entries = [lost(2, 0, 110), lost(3, 0, 106), lost(2, 90, 100)];
+    let mut source = cut(watermark(origin(2, 1), 120), 0, &entries);
+    source.heard.push(watermark(origin(3, 1), 100));
+    for _ in 0..2 {
+        assert_eq!(merge(&mut solo, source.clone()), entries);
+    }
+}
+
+#[test]
+fn the_entries_of_a_removed_cluster_end_once_no_cluster_is_away() {
+    let mut solo = Solo::linked(&[2, 3]);
+    solo.set_peers(2, &[2], &[3]);
+    let entries = [lost(3, 0, 106)];
+    assert_eq!(merge(&mut solo, cut(watermark(origin(2, 1), 120), 0, &entries)), entries);
+    solo.set_peers(3, &[2], &[]);
+    assert!(!compares_all_rows(&solo));
+    assert_eq!(merge(&mut solo, cut(watermark(origin(2, 1), 130), 0, &[])), []);
+}
+
+#[test]
 fn a_fence_keeps_no_entry_that_all_peers_had_passed() {
     let mut solo = Solo::linked(&[2, 3]);
     let mut third = cut(watermark(origin(3, 1), 130), 0, &[]);
