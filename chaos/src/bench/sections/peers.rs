@@ -3,15 +3,14 @@
 use super::super::case::Command;
 use super::super::kind::Kind;
 use super::super::load::Target;
+use super::super::session::STOP_TIMEOUT;
 use super::{Bound, Figure, Method, PIPELINES, Region, case, per_second, turns, valkey};
 use crate::process::Runner;
 use anyhow::Result;
-use std::time::Duration;
 
 /// Targets for each of [`PIPELINES`].
 const SET_TO_VALKEY: [f64; 2] = [1.8, 1.3];
 const GET_TO_REDIS: [f64; 2] = [0.8, 0.7];
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Measures SET and GET in `cluster`, which must hold the method's keys.
 pub async fn peers(method: &Method, cluster: &Region) -> Result<Vec<Figure>> {

@@ -10,7 +10,7 @@ use super::super::generator;
 use super::super::load::{Bulk, Measured};
 use super::super::{peers, usage};
 use super::{Figure, Method, REPLY_TIMEOUT, case, checked, plain, settle};
-use crate::bench::{Command, case::key};
+use crate::bench::{Command, case::key, session::STOP_TIMEOUT};
 use crate::process::{Runner, State};
 use crate::resp::{Client, Value};
 use crate::vitals;
@@ -159,15 +159,11 @@ impl Store {
         }
     }
 
-    /// Measures, and then kills the server and deletes its data, also after a failure.
+    /// Measures, and then stops the server and deletes its data, also after a failure. A killed
+    /// server would write no PGO profile.
     pub(super) async fn consume<T>(self, work: impl AsyncFnOnce(&Store) -> Result<T>) -> Result<T> {
-        let result = work(&self).await;
-        for (name, state) in self.runner.states() {
-            if matches!(state, State::Running { .. }) {
-                self.runner.kill(&name).await?;
-            }
-        }
-        let result = result.map_err(|error| self.with_last_log_line(error));
+        let result = work(&self).await.map_err(|error| self.with_last_log_line(error));
+        self.runner.stop_all(STOP_TIMEOUT).await;
         let removed = std::fs::remove_dir_all(&self.data);
         let value = result?;
         removed.with_context(|| format!("cannot remove {}", self.data.display()))?;
