@@ -246,7 +246,7 @@ instructions: $(LAB_BUILD) ## counts a node's instructions per SET and GET, by t
 	@command -v callgrind_control >/dev/null || .ci/setup valgrind
 	@.ci/instructions $(LAB_BINARY)
 
-profile: rocksdb-$(ROCKSDB) $(LAB_BUILD) ## records the PGO profile of the package; commit .ci/rustc-*.profdata.gz
+profile: setup-test rocksdb-$(ROCKSDB) $(LAB_BUILD) ## records the PGO profile of the package; commit .ci/rustc-*.profdata.gz
 	@.ci/profile measure '$(CARGO_TARGET_DIR)' '$(LAB_BINARY)' $(ROCKSDB)
 
 site: ## builds the manual as a site with search (micromamba)
