@@ -68,7 +68,7 @@ pub(super) enum Past {
     Neither,
     /// A write may have been applied, so reads are refused with `-TRYAGAIN`.
     Written,
-    /// A read has got `-LOADING`, so writes need a new connection.
+    /// A command has got `-LOADING`, so writes need a new connection.
     Loading,
 }
 

@@ -105,6 +105,31 @@ fn a_wiped_region_misses_no_key_grants_no_lock_and_reads_at_the_home_while_it_lo
 }
 
 #[test]
+fn a_pipeline_that_began_before_the_node_had_a_map_writes_nothing() {
+    let _machine = light();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1"));
+    demo.kill_west().iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    // `demo-ctl restart` would wait until the node is ready.
+    let config = demo.config("west-n1").display().to_string();
+    let _node = Process::start(&["node", "--config", &config], &demo.file("west-n1.log"));
+    let address = demo.address("west", 0, "forwarding");
+    eventually("it listens", || std::net::TcpStream::connect(&address).map_err(|e| e.to_string()));
+    let begun = ["GET k", "INCR n", "WATCH k", "EVAL return 0"].map(|first| {
+        let mut connection = connect(&demo, "west");
+        assert_begins(&connection.call(first), "LOADING");
+        connection
+    });
+    demo.ctl(&words("restart west-pd"));
+    await_writes(&demo, "west");
+    for mut connection in begun {
+        assert_begins(&connection.call("INCR n"), "TRYAGAIN not applied");
+        assert_eq!(connection.rest(), "");
+    }
+    assert_eq!(connect(&demo, "west").call("INCR n"), "1");
+    demo.stop();
+}
+
+#[test]
 fn a_database_without_a_home_is_named_in_the_status_or_refused() {
     let _machine = light();
     let demo = Demo::start_colocated(&words("--nodes 1 --rtt 10ms"));

@@ -91,6 +91,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
     /// Gives one reply to the first commands and transactions of the sub-batch.
     pub(super) fn refuse_part(&mut self, part: &[Command], reply: Reply) -> Executed {
         self.take_deferred(part);
+        self.note_loading(&reply);
         Executed { replies: vec![reply; part.len()], postponed: Vec::new(), commands: Vec::new() }
     }
 

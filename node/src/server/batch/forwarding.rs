@@ -85,6 +85,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
         }
     }
 
+    /// Notes a reply of the node itself, which says `-LOADING` until it has its map and its users.
+    #[inline]
+    pub(super) fn note_loading(&mut self, reply: &Reply) {
+        if matches!(reply, Reply::Error(line) if line.starts_with(LOADING))
+            && self.session.forwarded.past == Past::Neither
+        {
+            self.session.forwarded.past = Past::Loading;
+        }
+    }
+
     /// The reply to a read that cannot be served: see [`Past`].
     fn refuse_read(&mut self, reply: Reply) -> Reply {
         let Reply::Error(line) = &reply else { return reply };

@@ -51,6 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Batch<'_, S> {
 
     pub(super) fn done(&mut self, reply: Reply, silent: bool) {
         let protocol = self.session.protocol;
+        self.note_loading(&reply);
         self.reply_bytes += reply.size();
         self.slots.push(Slot::Done(Answer { reply: (!silent).then_some(reply), protocol }));
     }

@@ -37,6 +37,7 @@ pub(super) fn sentinel(session: &Session, command: &Command) -> Reply {
     }
     let Some(view) = all.iter().find(|view| view.name.as_bytes() == command.args[2]) else {
         return match name {
+            _ if session.awaits_namespaces() => not_known_yet(),
             "get-master-addr-by-name" => Reply::NullArray,
             _ => Reply::error("ERR No such master with that name"),
         };

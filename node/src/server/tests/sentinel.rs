@@ -4,6 +4,8 @@ use super::{Fake, TIMEOUT, talk};
 use crate::server::discovery::{Following, Persona};
 use crate::server::{ClientPort, Server, ServerConfig};
 use flotilla_protocol::command::{Id, TABLE};
+use flotilla_topology::api::ClusterMap;
+use flotilla_topology::ids::ClusterId;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -67,10 +69,13 @@ async fn the_port_serves_no_data_and_takes_no_message() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_map_calls_no_name_unknown() {
-    let (_server, port) = start(Fake::build(0, None)).await;
-    answers(port, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "-IDONTKNOW").await;
-    answers(port, "SUBSCRIBE +switch-master", ":1\r\n").await;
+async fn a_node_calls_no_name_unknown_until_its_cluster_has_databases() {
+    for map in [None, Some(ClusterMap::new(ClusterId(1), "east"))] {
+        let (_server, port) = start(Fake::build(0, map)).await;
+        answers(port, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "-IDONTKNOW").await;
+        answers(port, "SENTINEL MASTER mymaster", "-IDONTKNOW").await;
+        answers(port, "SUBSCRIBE +switch-master", ":1\r\n").await;
+    }
 }
 
 #[tokio::test]

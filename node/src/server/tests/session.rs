@@ -231,9 +231,12 @@ async fn a_cluster_asks_to_try_again_only_until_it_has_had_a_namespace() {
     {
         let mut empty = ClusterMap::new(ClusterId(1), "east");
         empty.next_group = GroupId(next_group);
-        let (_server, plain, _) = start(Fake::build(0, Some(empty)), ServerConfig::default()).await;
+        let fake = Fake::build(0, Some(empty));
+        let (_server, plain, cluster) = start(fake, ServerConfig::default()).await;
         let replies = talk(plain, b"SELECT 3\r\nGET a\r\n").await;
         assert!(replies.starts_with(&format!("{selected}{read}")), "{replies}");
+        let slots = talk(cluster, b"CLUSTER SLOTS\r\n").await;
+        assert!(slots.starts_with(read), "{slots}");
     }
 }
 
