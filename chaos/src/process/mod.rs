@@ -18,7 +18,7 @@ mod os;
 mod ports;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use ports::{HeldPort, PortTaken};
 

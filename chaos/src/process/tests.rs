@@ -5,7 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn shell(dir: &tempfile::TempDir, name: &str, script: &str) -> Plan {
+pub(crate) fn shell(dir: &tempfile::TempDir, name: &str, script: &str) -> Plan {
     Plan {
         name: name.into(),
         program: "/bin/sh".into(),
@@ -21,7 +21,7 @@ fn stat_of(pid: u32) -> String {
     stat.rsplit(')').next().unwrap_or("").trim().chars().take(1).collect()
 }
 
-async fn becomes(mut condition: impl FnMut() -> bool) {
+pub(crate) async fn becomes(mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
         assert!(Instant::now() < deadline, "the condition did not come true");

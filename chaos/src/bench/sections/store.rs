@@ -237,6 +237,26 @@ mod tests {
     use super::super::Bound;
     use super::*;
     use crate::bench::GateResult;
+    use crate::process::tests::{becomes, shell};
+
+    #[tokio::test]
+    async fn a_measured_server_may_write_its_profile_before_it_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let plan = shell(
+            &dir,
+            "a",
+            "trap 'echo profile; exit' TERM; echo up; while :; do sleep 0.01; done",
+        );
+        let (log, data, (runner, _deaths)) =
+            (plan.log.clone(), dir.path().join("a"), Runner::new());
+        let output = || std::fs::read_to_string(&log).unwrap();
+        std::fs::create_dir(&data).unwrap();
+        runner.start(plan).unwrap();
+        becomes(|| output() == "up\n").await;
+        let store = Store::running(runner, "a".into(), String::new(), data.clone());
+        store.consume(async |_| Ok(())).await.unwrap();
+        assert_eq!((output().as_str(), data.exists()), ("up\nprofile\n", false));
+    }
 
     #[test]
     fn without_kvrocks_a_ratio_is_not_measured_and_the_row_says_why() {
