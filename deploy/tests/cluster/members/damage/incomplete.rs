@@ -432,9 +432,8 @@ fn lose_keys_in_both(demo: &Demo, after: &[String; 4]) -> [Process; 2] {
     nodes
 }
 
-#[test]
-fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
-    let _machine = light();
+/// Three regions with the keys of all three. The others have fenced east.
+fn filled_by_three_and_fenced() -> (Demo, [String; 4]) {
     let demo = filled_with(THREE_REGIONS, None);
     write(&mut demo.redis("west", 0), LATER_KEYS);
     write(&mut demo.redis("north", 0), 2 * KEYS..3 * KEYS);
@@ -444,11 +443,57 @@ fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
     for region in ["west", "north"] {
         demo.does(&["link", "fence", "east", "--cluster", region]);
     }
-    let _nodes = lose_keys_in_both(&demo, &after);
+    (demo, after)
+}
+
+fn east_rejoins_with_the_last_copy(demo: Demo) {
     demo.ctl(&["heal"]);
     demo.does(&["link", "rejoin", "east"]);
     REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
     demo.stop();
+}
+
+fn east_fails_back_with_the_last_copy(demo: Demo) {
+    demo.ctl(&["heal"]);
+    let failback = fail_back(&demo, "east");
+    assert!(failback.status.success(), "{}", output_text(&failback));
+    demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
+    demo.stop();
+}
+
+#[test]
+fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
+    let _machine = light();
+    let (demo, after) = filled_by_three_and_fenced();
+    let _nodes = lose_keys_in_both(&demo, &after);
+    east_rejoins_with_the_last_copy(demo);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_fenced_region_brings_back_the_keys_that_a_repair_and_a_wipe_have_lost() {
+    let _machine = light();
+    let (demo, _) = filled_by_three_and_fenced();
+    damage(&demo, "north");
+    repair(&demo, "north");
+    demo.wipe_west();
+    let _north = start(&demo, "north");
+    demo.status_says("flotilla link rejoin west");
+    demo.rejoin_west();
+    let lost = missing(&mut demo.redis("west", 0), KEYS_OF_THREE);
+    assert!((0..3).all(|writer| lost.iter().any(|key| key / KEYS == writer)), "{lost:?}");
+    east_rejoins_with_the_last_copy(demo);
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_failback_saves_the_keys_that_both_others_had_lost_before_the_first_home() {
+    let _machine = light();
+    let (demo, after) = filled_by_three_and_fenced();
+    let _nodes = lose_keys_in_both(&demo, &after);
+    demo.moves_home(&["namespace", "home", "default", "west"]);
+    east_fails_back_with_the_last_copy(demo);
 }
 
 #[test]
@@ -464,12 +509,7 @@ fn a_failback_saves_the_keys_that_both_others_have_lost() {
     demo.ctl(&["isolate", "east"]);
     demo.does(&["failover", "--to", "west", "--force"]);
     let _nodes = lose_keys_in_both(&demo, &after);
-    demo.ctl(&["heal"]);
-    let failback = fail_back(&demo, "east");
-    assert!(failback.status.success(), "{}", output_text(&failback));
-    demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
-    REGIONS.into_iter().for_each(|region| has_keys(&demo, region, 0, KEYS_OF_THREE));
-    demo.stop();
+    east_fails_back_with_the_last_copy(demo);
 }
 
 #[test]

@@ -128,6 +128,13 @@ impl Mark {
         heard.map_or(Hlc::ZERO, |(_, stamp)| stamp.hlc) >= self.written
     }
 
+    /// The holes that no peer has sent its rows of yet.
+    pub(crate) fn unfilled(&self) -> Vec<SlotRange> {
+        self.owed.values().fold(self.holes.clone(), |holes, owed| {
+            holes.iter().flat_map(|hole| owed.iter().filter_map(|it| it.common(hole))).collect()
+        })
+    }
+
     fn is_refilled_by(&self, peer: ClusterId) -> bool {
         self.owed.get(&peer).is_some_and(Vec::is_empty)
     }

@@ -87,13 +87,11 @@ impl Screen {
     }
 
     fn had(&self, slot: Slot, stamp: Stamp) -> bool {
-        match stamp.cluster == self.own {
+        let is_passed = match stamp.cluster == self.own {
             true => !self.cold_starts.iter().any(|gap| gap.contains(stamp.hlc)),
-            false => {
-                self.heard.get(&stamp.cluster).is_some_and(|heard| stamp <= *heard)
-                    && !self.lost.contains(slot, stamp)
-            }
-        }
+            false => self.heard.get(&stamp.cluster).is_some_and(|heard| stamp <= *heard),
+        };
+        is_passed && !self.lost.contains(slot, stamp)
     }
 }
 

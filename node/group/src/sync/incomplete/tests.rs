@@ -342,8 +342,10 @@ fn a_group_takes_from_the_holes_of_a_peer_what_its_watermarks_may_have_skipped()
 }
 
 #[test]
-fn a_group_takes_its_own_write_from_the_holes_of_a_peer_only_after_a_rollback() {
-    for (gap, is_taken) in [(gap(900, 1100), true), (gap(1100, 1200), false)] {
+fn a_group_takes_its_own_write_from_the_holes_of_a_peer_only_if_it_may_have_lost_it() {
+    let cases = [(gap(900, 1100), true), (gap(1100, 1200), false)];
+    for ((gap, is_taken), is_rollback) in cases.into_iter().flat_map(|it| [(it, true), (it, false)])
+    {
         let [mut peer, mut writer] = Solo::pair();
         writer.wall_ms = 2000;
         writer.set_peers(9, &[1], &[]);
@@ -351,7 +353,14 @@ fn a_group_takes_its_own_write_from_the_holes_of_a_peer_only_after_a_rollback() 
         peer.line("SET other v");
         let cut = snapshot_meta(&peer.context, &meta, &peer.rows).unwrap();
         full_sync(&mut writer, cut.clone(), |_| ());
-        with_gap(&mut writer, gap);
+        if is_rollback {
+            with_gap(&mut writer, gap);
+        } else {
+            let all = vec![LostHistory { cluster: ClusterId(2), slots: SlotRange::ALL, gap }];
+            let mut skipping = cut.clone();
+            LostHistories { all, ..LostHistories::default() }.add_to(&mut skipping);
+            full_sync(&mut writer, skipping, |_| ());
+        }
         let holed = SyncSnapshotMeta { holes: Some(vec![SlotRange::ALL]), ..cut };
         assert_eq!(keeps_key(&mut writer, holed, true), is_taken);
     }
@@ -538,7 +547,7 @@ fn a_group_does_not_vouch_for_slots_that_its_source_has_lost_too() {
     for (their_hole, expected) in
         [(HOLE, true), (SlotRange { first: Slot(8), last: Slot(9) }, false)]
     {
-        let mut solo = having([1500, 1500]);
+        let mut solo = having([1500, 2000]);
         solo.set_peers(2, &[3], &[2]);
         lose(&mut solo, &[HOLE]);
         let holes = Some(vec![their_hole]);
@@ -565,6 +574,83 @@ fn a_lagging_group_does_not_vouch_for_the_holes_of_the_watermark_that_it_takes_o
     for cut in [holed.clone(), SyncSnapshotMeta { holes: None, ..holed }] {
         full_sync(&mut solo, cut, |_| ());
         assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
+    }
+}
+
+#[test]
+fn a_lagging_group_does_not_vouch_for_what_its_source_has_written_to_its_holes() {
+    for (fenced, expected) in [(&[3][..], [false, true, true]), (&[], [false; 3])] {
+        let mut solo = having([1200, 1500]);
+        solo.set_peers(2, &[2], fenced);
+        solo.wall_ms = 3000;
+        let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(2, 1500) };
+        for closed in [2000, 2500].map(|ms| sample::stamp(ms, 2)) {
+            full_sync(&mut solo, SyncSnapshotMeta { closed, ..later(holed.clone()) }, |_| ());
+            assert_eq!(skips(&solo, [1200, 1201, 2000]), expected);
+        }
+    }
+}
+
+#[test]
+fn a_lagging_group_does_not_vouch_for_what_a_removed_cluster_has_written_to_the_holes() {
+    let mut solo = having([1200, 2000]);
+    solo.set_peers(2, &[3], &[4]);
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(3, 1500) };
+    full_sync(&mut solo, holed, |_| ());
+    assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
+}
+
+#[test]
+fn a_peer_that_was_filled_after_a_removal_vouches_for_the_removed_cluster() {
+    for (heard_ms, is_skipped) in [(0, true), (1800, false)] {
+        let mut solo = having([1500, 1500]);
+        solo.set_peers(2, &[3], &[4]);
+        lose(&mut solo, &[HOLE]);
+        let (slots, closed) = (SlotRange::ALL, sample::stamp(heard_ms, 1));
+        let heard = vec![SourceWatermark { origin: HOME, group: GROUP, slots, closed }];
+        full_sync(&mut solo, SyncSnapshotMeta { heard, ..snapshot(3, WRITTEN) }, |_| ());
+        assert_eq!(skips(&solo, [1500]), [is_skipped]);
+    }
+}
+
+#[test]
+fn a_wiped_standby_does_not_vouch_for_its_own_writes_in_the_holes_of_its_source() {
+    for (heard_ms, is_skipped) in [(1500, true), (1950, false)] {
+        let mut solo = with_home(3);
+        solo.wall_ms = 2000;
+        solo.set_peers(2, &[3], &[2]);
+        with_gap(&mut solo, gap(0, 1900));
+        let (slots, closed) = (SlotRange::ALL, sample::stamp(heard_ms, 1));
+        let heard = vec![SourceWatermark { origin: HOME, group: GROUP, slots, closed }];
+        let holed = SyncSnapshotMeta { heard, holes: Some(vec![HOLE]), ..snapshot(3, WRITTEN) };
+        full_sync(&mut solo, holed, |_| ());
+        let lost = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+        let skipped = [HOLE.first, Slot(8)].map(|slot| lost.contains(slot, sample::stamp(1000, 1)));
+        assert_eq!(skipped, [is_skipped, false]);
+    }
+}
+
+#[test]
+fn a_lagging_peer_widens_nothing_that_the_same_refill_has_shortened() {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[3, 4], &[2]);
+    full_sync(&mut solo, snapshot(4, WRITTEN), |_| ());
+    lose(&mut solo, &[HOLE]);
+    full_sync(&mut solo, between_peers(3, 1200), |_| ());
+    assert!(is_incomplete(&solo));
+    let heard = between_peers(3, 800).heard;
+    full_sync(&mut solo, SyncSnapshotMeta { heard, ..snapshot(4, WRITTEN) }, |_| ());
+    assert_eq!(skips(&solo, [1200, 1201]), [false, true]);
+}
+
+#[test]
+fn a_second_loss_widens_what_a_refill_had_shortened() {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    for (holes, expected) in [(None, [false, true]), (Some(vec![HOLE]), [true, true])] {
+        lose(&mut solo, &[HOLE]);
+        full_sync(&mut solo, SyncSnapshotMeta { holes, ..between_peers(3, 1200) }, |_| ());
+        assert_eq!(skips(&solo, [1200, 1201]), expected);
     }
 }
 

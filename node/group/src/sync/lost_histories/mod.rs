@@ -16,14 +16,17 @@
 //!
 //! An incomplete copy (see `incomplete`) skips writes too:
 //!
-//! 6. A full sync adds an entry for its holes, if its watermark of a fenced cluster is ahead of the
-//!    other copy's. Only the fenced cluster may still have the writes in between.
+//! 6. While a cluster is fenced, a full sync adds an entry for the holes of a copy that is ahead of
+//!    the other in the writes of a fenced or removed cluster, or in those of the source. Only the
+//!    fenced cluster may still have the writes in between.
 //! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
 //!    that any cluster has written there.
+//! 8. It also adds one for the source's holes if the group has lost its own writes there.
 //!
-//! With a home only rules 6 and 7 add entries, and the file of a cluster that was cut off gets their
-//! writes. The row needs format level 6.
+//! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
+//! the entries. The row needs format level 6.
 
+mod holes;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +34,7 @@ use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, Moment};
+use crate::sync::incomplete::Mark;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::rollback_detection::Gap;
 use crate::sync::rollback_detection::record::Record;
@@ -43,7 +47,6 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
-use std::collections::BTreeMap;
 use std::io;
 
 const VERSION: u8 = 1;
@@ -65,9 +68,10 @@ pub(crate) struct LostHistory {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LostHistories {
     pub all: Vec<LostHistory>,
-    /// When the group last merged a snapshot with an entry, until its peers have passed that time.
+    /// When the group last merged a snapshot with an entry, or kept a peer's entry through a change
+    /// of the live clusters. Zero once its peers have passed that time.
     pub merged_at: Hlc,
-    /// Whether the namespace had a home then. Its first home voids the earlier entries.
+    /// Whether the namespace had a home then. Its first home voids the group's own cold starts.
     pub has_home: bool,
 }
 
@@ -78,9 +82,9 @@ type History = (SourceGroup, Hlc);
 #[derive(Clone, Copy)]
 pub(crate) struct Merged<'a> {
     pub cut: &'a SyncSnapshotMeta,
-    /// The group's cursors and holes from before it.
+    /// The group's cursors and mark from before it.
     pub cursors: &'a Cursors,
-    pub holes: &'a [SlotRange],
+    pub mark: &'a Mark,
 }
 
 impl LostHistories {
@@ -122,9 +126,12 @@ impl LostHistories {
 
     /// The entries of a group.
     pub fn read(view: &View<'_>) -> io::Result<LostHistories> {
-        let (stored, has_home) = (LostHistories::stored(view)?, HomeRow::read(view)?.is_some());
-        let empty = LostHistories { has_home, ..LostHistories::default() };
-        Ok(if stored.has_home == has_home { stored } else { empty })
+        let (mut row, has_home) = (LostHistories::stored(view)?, HomeRow::read(view)?.is_some());
+        if has_home && !row.has_home && !row.all.is_empty() {
+            let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+            row.all.retain(|lost| cold_starts.iter().all(|gap| gap.before != lost.gap.before));
+        }
+        Ok(LostHistories { has_home, ..row })
     }
 
     /// Adds the entries to a snapshot of their group.
@@ -164,7 +171,8 @@ impl LostHistories {
     pub fn awaits_writes(&self, context: &GroupContext, set: &LiveSet, cursors: &Cursors) -> bool {
         let peers = Peers::new(context, set, cursors);
         let is_other = |lost: &LostHistory| lost.cluster != context.origin.cluster;
-        self.all.iter().any(|lost| peers.is_any_away || (is_other(lost) && peers.may_have(lost)))
+        let is_awaited = |lost| is_other(lost) && peers.may_have(lost, self.merged_at);
+        self.all.iter().any(|lost| peers.is_any_away || is_awaited(lost))
     }
 
     /// Whether the group may have tombstones that a peer lacks despite its watermarks (rule 5).
@@ -208,80 +216,41 @@ impl LostHistories {
         whole.into_iter().for_each(|slots| self.shorten(cluster, slots, had));
     }
 
-    /// Rule 6, for one watermark of a copy with these holes.
-    fn add_holes(
-        &mut self,
-        holes: &[SlotRange],
-        ahead: &SourceWatermark,
-        other: &[SourceWatermark],
-    ) {
-        let mut left = Vec::from_iter(holes.iter().filter_map(|hole| hole.common(&ahead.slots)));
-        let (cluster, closed) = (ahead.origin.cluster, ahead.closed);
-        for it in other.iter().filter(|it| it.origin.cluster == cluster && it.closed >= closed) {
-            cursor::take_slots(&mut left, it.slots);
+    /// Removes and returns the parts of the entries in these slots.
+    fn take(&mut self, holes: &[SlotRange]) -> Vec<LostHistory> {
+        let mut taken = Vec::new();
+        for lost in std::mem::take(&mut self.all) {
+            let (mut left, part) = (vec![lost.slots], |slots| LostHistory { slots, ..lost });
+            holes.iter().for_each(|hole| _ = cursor::take_slots(&mut left, *hole));
+            self.all.extend(left.into_iter().map(part));
+            taken.extend(holes.iter().filter_map(|hole| hole.common(&lost.slots)).map(part));
         }
-        let gap = Gap { after: Hlc::ZERO, before: after(closed.hlc) };
-        left.into_iter().for_each(|slots| self.add(LostHistory { cluster, slots, gap }));
+        taken
     }
 
-    /// Rule 7.
-    fn add_shared_holes(&mut self, own: ClusterId, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
-        let Merged { cut, cursors, holes } = merged;
-        if set.fenced.is_empty() && cut.fenced.is_empty() {
-            return;
-        }
-        // The watermark of a cluster that is away does not advance, and could never pass `now`.
-        let mut ends = BTreeMap::new();
-        for it in SourceWatermark::of(cursors).iter().chain(&cut.heard) {
-            let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
-            *end = it.closed.hlc.max(*end);
-        }
-        // A group drops an entry of its own writes once all peers have reported a later watermark.
-        // The fenced one may have reported a later one than that of the source's last write.
-        ends.extend([own, cut.origin.cluster].map(|cluster| (cluster, now.max(cut.closed.hlc))));
-        let theirs = cut.holes.iter().flatten();
-        for slots in theirs.flat_map(|theirs| holes.iter().filter_map(|it| it.common(theirs))) {
-            for (&cluster, &end) in ends.iter().filter(|(_, end)| **end > Hlc::ZERO) {
-                let gap = Gap { after: Hlc::ZERO, before: after(end) };
-                self.add(LostHistory { cluster, slots, gap });
-            }
-        }
-    }
-
-    /// Rules 2, 3, 6 and 7.
-    fn merge(&mut self, context: &GroupContext, now: Hlc, set: &LiveSet, merged: Merged<'_>) {
+    /// Rules 2 and 3, with the `new` entries for the holes of this full sync.
+    fn merge(&mut self, context: &GroupContext, now: Hlc, new: &[LostHistory], merged: Merged<'_>) {
         let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
         let (our_entries, their_entries) = (self.all.clone(), Self::of_snapshot(cut));
-        let is_fenced = |it: &&SourceWatermark| {
-            let cluster = it.origin.cluster;
-            let is_so_there = cut.fenced.iter().any(|(fenced, _)| *fenced == cluster);
-            !it.closed.is_zero()
-                && cluster != context.origin.cluster
-                && (is_so_there || set.fenced.contains(&cluster))
-        };
-        let their_holes = cut.holes.as_deref().unwrap_or_default();
-        for (holes, heard, other) in
-            [(merged.holes, &ours, &cut.heard), (their_holes, &cut.heard, &ours)]
-        {
-            let shared =
-                holes.iter().filter_map(|it| it.common(&cut.slots)?.common(&context.slots));
-            let holes = Vec::from_iter(shared);
-            heard.iter().filter(is_fenced).for_each(|ahead| self.add_holes(&holes, ahead, other));
-        }
-        self.add_shared_holes(context.origin.cluster, now, set, merged);
+        // The group has lost the rows that had shortened these, so all other entries come first.
+        let outdated = self.take(&merged.mark.unfilled());
+        new.iter().for_each(|lost| self.add(*lost));
         let is_alike = cut.home.is_some() == self.has_home;
-        let adopted = their_entries.iter().copied().filter(|_| is_alike);
-        for lost in adopted.clone() {
+        let adopted = if is_alike { &their_entries[..] } else { &[] };
+        for lost in adopted {
             if let Some(slots) = lost.slots.common(&context.slots) {
-                self.add(LostHistory { slots, ..lost });
+                self.add(LostHistory { slots, ..*lost });
                 self.merged_at = now;
             }
         }
-        let (we_lack, they_lack) =
-            ((merged.holes, &our_entries[..]), (their_holes, &their_entries[..]));
-        for lost in adopted {
-            if let Some(slots) = lost.slots.common(&cut.slots) {
-                self.shorten_by(they_lack, (lost.cluster, slots, lost.gap.after));
+        outdated.into_iter().for_each(|lost| self.add(lost));
+        let we_lack = (&merged.mark.holes[..], &our_entries[..]);
+        let they_lack = (cut.holes.as_deref().unwrap_or_default(), &their_entries[..]);
+        for (entries, copy, lacks) in
+            [(&our_entries[..], context.slots, we_lack), (adopted, cut.slots, they_lack)]
+        {
+            for (it, slots) in entries.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
+                self.shorten_by(lacks, (it.cluster, slots, it.gap.after));
             }
         }
         for (heard, copy, lacks) in
@@ -322,12 +291,18 @@ impl Peers {
     }
 
     /// Rules 1 and 2: whether one of them may have writes of this entry that the group lacks.
-    fn may_have(&self, lost: &LostHistory) -> bool {
+    fn may_have(&self, lost: &LostHistory, merged_at: Hlc) -> bool {
         let is_own = lost.cluster == self.reports.own;
-        // The watermark of a removed cluster no longer advances.
-        let is_member = is_own || self.reports.told.contains_key(&lost.cluster);
-        (is_member && !self.reports.peers_have(lost.cluster, lost.gap.before))
-            || (self.is_any_away && !is_own)
+        // The watermark of a removed cluster no longer advances: the peers must pass its removal.
+        let (writer, end) = match is_own || self.is_peer(lost.cluster) {
+            true => (lost.cluster, lost.gap.before),
+            false => (self.reports.own, merged_at),
+        };
+        !self.reports.peers_have(writer, end) || (self.is_any_away && !is_own)
+    }
+
+    fn is_peer(&self, cluster: ClusterId) -> bool {
+        self.reports.told.contains_key(&cluster)
     }
 }
 
@@ -342,16 +317,20 @@ pub(crate) fn follow(
     if moment.level.has(Feature::LostHistories) {
         row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
-        let record = Record::read(view)?.filter(|_| !row.has_home);
-        for gap in record.map_or(Vec::new(), |record| record.gaps) {
-            row.add(LostHistory { cluster, slots, gap });
+        let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+        if !row.has_home {
+            cold_starts.iter().for_each(|&gap| row.add(LostHistory { cluster, slots, gap }));
         }
         let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
         if let Some(merged) = merged {
-            row.merge(context, moment.now, &set, merged);
+            let new = holes::entries(context, moment.now, &set, &cold_starts, merged);
+            row.merge(context, moment.now, &new, merged);
         }
         let peers = Peers::new(context, &set, &cursors);
-        row.all.retain(|lost| peers.may_have(lost));
+        row.all.retain(|lost| peers.may_have(lost, row.merged_at));
+        if merged.is_none() && row.all.iter().any(|lost| peers.is_peer(lost.cluster)) {
+            row.merged_at = moment.now;
+        }
         row.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
         if row.all.len() > ENTRIES_MAX {
             let (group, dropped) = (context.group, row.all.len() - ENTRIES_MAX);

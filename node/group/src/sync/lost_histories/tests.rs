@@ -71,14 +71,32 @@ fn a_copy_shortens_no_entry_by_a_time_that_it_skips_itself() {
 }
 
 #[test]
-fn the_entries_of_a_removed_cluster_end_once_no_cluster_is_away() {
+fn the_entries_of_a_removed_cluster_end_once_the_peers_have_passed_its_removal() {
     let mut solo = Solo::linked(&[2, 3]);
     solo.set_peers(2, &[2], &[3]);
-    let entries = [lost(3, 0, 106)];
-    assert_eq!(merge(&mut solo, cut(watermark(origin(2, 1), 120), 0, &entries)), entries);
+    let (entries, source) = ([lost(3, 0, 106)], watermark(origin(2, 1), 120));
+    assert_eq!(merge(&mut solo, cut(source, 0, &entries)), entries);
+    let before_removal = Hlc::from_ms(solo.wall_ms + 5).0;
+    solo.wall_ms += 10;
     solo.set_peers(3, &[2], &[]);
-    assert!(!compares_all_rows(&solo));
-    assert_eq!(merge(&mut solo, cut(watermark(origin(2, 1), 130), 0, &[])), []);
+    assert_eq!(merge(&mut solo, cut(source, before_removal, &[])), entries);
+    assert!(compares_all_rows(&solo));
+    let after_removal = Hlc::from_ms(solo.wall_ms + 1).0;
+    assert_eq!(merge(&mut solo, cut(source, after_removal, &[])), []);
+}
+
+#[test]
+fn a_first_home_voids_only_the_groups_own_cold_starts() {
+    let (mut solo, gaps) = (Solo::new(true), vec![lost(1, 0, 100).gap]);
+    let record = Record { gaps, ..Record::renewed(None, HOME.incarnation, Hlc(100)) };
+    solo.rows.insert(keys::single(keys::HISTORY), record.encode());
+    solo.set_peers(1, &[2], &[3]);
+    let entries = [lost(1, 0, 111), lost(3, 0, 106)];
+    let source = cut(watermark(origin(2, 1), 120), 0, &entries);
+    assert_eq!(merge(&mut solo, source), [&entries[..], &[lost(1, 0, 100)]].concat());
+    solo.assign(1, 2);
+    let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new()));
+    assert_eq!(row.unwrap().all, entries);
 }
 
 #[test]

@@ -1,0 +1,104 @@
+//! The entries that a full sync adds for the holes of its two copies: rules 6 to 8.
+
+use super::{LostHistory, Merged, after};
+use crate::context::GroupContext;
+use crate::sync::cursor;
+use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::live_set::LiveSet;
+use crate::sync::rollback_detection::Gap;
+use flotilla_topology::ids::ClusterId;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeMap;
+
+/// One of the two copies, with its holes in the slots that both have.
+struct Side<'a> {
+    cluster: ClusterId,
+    holes: Vec<SlotRange>,
+    heard: &'a [SourceWatermark],
+}
+
+impl Side<'_> {
+    fn watermarks_of(&self, cluster: ClusterId) -> impl Iterator<Item = &SourceWatermark> {
+        self.heard.iter().filter(move |it| it.origin.cluster == cluster)
+    }
+
+    /// The holes in which `other` lags behind this watermark.
+    fn holes_ahead(&self, ahead: &SourceWatermark, other: &Side<'_>) -> Vec<SlotRange> {
+        let holes = self.holes.iter().filter(|_| !ahead.closed.is_zero());
+        let mut left = Vec::from_iter(holes.filter_map(|hole| hole.common(&ahead.slots)));
+        for it in other.watermarks_of(ahead.origin.cluster).filter(|it| it.closed >= ahead.closed) {
+            cursor::take_slots(&mut left, it.slots);
+        }
+        left
+    }
+
+    /// Whether it was filled from `other` after the removal of this watermark's cluster. It then
+    /// has that cluster's rows, but no watermark.
+    fn was_filled_after(&self, removed: &SourceWatermark, other: &Side<'_>) -> bool {
+        self.watermarks_of(removed.origin.cluster).next().is_none()
+            && self.watermarks_of(other.cluster).any(|it| it.closed.hlc > removed.closed.hlc)
+    }
+}
+
+/// The writes that only a fenced cluster may still have. The other rules shorten these entries.
+pub(super) fn entries(
+    context: &GroupContext,
+    now: Hlc,
+    set: &LiveSet,
+    cold_starts: &[Gap],
+    merged: Merged<'_>,
+) -> Vec<LostHistory> {
+    let (cut, heard, mut all) = (merged.cut, SourceWatermark::of(merged.cursors), Vec::new());
+    if set.fenced.is_empty() && cut.fenced.is_empty() {
+        return all;
+    }
+    let side = |cluster, holes: &[SlotRange], heard| {
+        let shared = holes.iter().filter_map(|it| it.common(&cut.slots)?.common(&context.slots));
+        Side { cluster, holes: shared.collect(), heard }
+    };
+    let ours = side(context.origin.cluster, &merged.mark.holes, &heard[..]);
+    let theirs = side(cut.origin.cluster, cut.holes.as_deref().unwrap_or_default(), &cut.heard);
+    let mut add = |cluster, holes: &[SlotRange], gap| {
+        all.extend(holes.iter().map(|&slots| LostHistory { cluster, slots, gap }));
+    };
+    let through = |end| Gap { after: Hlc::ZERO, before: after(end) };
+    // A group drops an entry of its own writes once all peers have reported a later watermark.
+    // The fenced one may have reported a later one than that of the source's last write.
+    let now = now.max(cut.closed.hlc);
+
+    // Rule 6.
+    for (copy, other) in [(&ours, &theirs), (&theirs, &ours)] {
+        for ahead in copy.heard.iter().filter(|it| it.origin.cluster != ours.cluster) {
+            let cluster = ahead.origin.cluster;
+            let is_fenced =
+                set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster);
+            let is_removed = cluster != theirs.cluster && !set.live.contains(&cluster);
+            if is_fenced || (is_removed && !other.was_filled_after(ahead, copy)) {
+                add(cluster, &copy.holes_ahead(ahead, other), through(ahead.closed.hlc));
+            }
+        }
+    }
+    let &SyncSnapshotMeta { origin, group, slots, closed, .. } = cut;
+    let written = SourceWatermark { origin, group, slots, closed };
+    add(theirs.cluster, &theirs.holes_ahead(&written, &ours), through(now));
+
+    // Rule 7. The watermark of a cluster that is away does not advance, and could never pass `now`.
+    let mut ends = BTreeMap::new();
+    for it in ours.heard.iter().chain(theirs.heard).filter(|it| it.closed.hlc > Hlc::ZERO) {
+        let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
+        *end = it.closed.hlc.max(*end);
+    }
+    ends.extend([(ours.cluster, now), (theirs.cluster, now)]);
+    let in_both = |hole| theirs.holes.iter().filter_map(move |it| it.common(hole));
+    let shared = Vec::from_iter(ours.holes.iter().flat_map(in_both));
+    ends.into_iter().for_each(|(cluster, end)| add(cluster, &shared, through(end)));
+
+    // Rule 8.
+    for gap in cold_starts {
+        if theirs.watermarks_of(ours.cluster).any(|it| gap.contains(it.closed.hlc)) {
+            add(ours.cluster, &theirs.holes, *gap);
+        }
+    }
+    all
+}
