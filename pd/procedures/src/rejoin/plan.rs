@@ -6,12 +6,15 @@ use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::{Action, Regions};
 use std::collections::BTreeSet;
 
-/// With `--force`, another run would raise the incarnation again.
+/// Another run would reconcile the peers again, or with `--force` raise the incarnation again.
 pub fn how_to_resume(stage: Stage, force: bool) -> &'static str {
-    if force && stage == Stage::Raised {
-        "run the command again without --force to keep waiting"
-    } else {
-        "run the command again to keep waiting"
+    match stage {
+        Stage::Reconciling => {
+            "run the command again with a longer --timeout: each run has the peers compare their \
+             rows from the start"
+        }
+        Stage::Raised if force => "run the command again without --force to keep waiting",
+        Stage::Start | Stage::Raised => "run the command again to keep waiting",
     }
 }
 
@@ -333,6 +336,8 @@ mod tests {
         let pairs = vec![(ClusterId(3), ClusterId(1))];
         assert_eq!(mesh.next(Stage::Start, true), Step::Reconcile(pairs));
         assert!(matches!(mesh.next(Stage::Reconciling, true), Step::Wait(_)));
+        assert!(matches!(mesh.next(Stage::Start, true), Step::Reconcile(_)), "the next run");
+        assert!(how_to_resume(Stage::Reconciling, false).contains("a longer --timeout"));
         mesh.peers[1].links[1].state = LinkState::Live;
         assert_eq!(mesh.next(Stage::Reconciling, false), raise(2, &[]));
     }
