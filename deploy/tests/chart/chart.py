@@ -2,6 +2,7 @@
 
 import json
 import os
+import random
 import socket
 import subprocess
 import sys
@@ -18,6 +19,8 @@ MANUAL = DEPLOY.parent / "docs/operate/kubernetes.md"
 # This Python is that of .ci/setup-kubernetes.
 PROGRAMS = Path(sys.prefix) / "bin"
 HELM = Path(sys.prefix).parent / "helm/bin/helm"
+# Linux gives 32768 and above to outgoing connections, which could take a port before its server.
+UNUSED_PORTS = iter(random.sample(range(10_000, 32_000), 1000))
 BINARY = Path(sys.argv[1]).resolve()
 PATIENCE_SECONDS = 240
 POLL_SECONDS = 0.5
@@ -63,12 +66,16 @@ def eventually(what, condition):
     raise AssertionError(f"never true: {what}") from cause
 
 
+def is_free(port):
+    try:
+        socket.create_server(("127.0.0.1", port)).close()
+    except OSError:
+        return False
+    return True
+
+
 def free_ports(*names):
-    with ExitStack() as held:
-        return {
-            name: held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
-            for name in names
-        }
+    return dict(zip(names, filter(is_free, UNUSED_PORTS), strict=False))
 
 
 class Machine(ExitStack):

@@ -73,13 +73,14 @@ fn a_wiped_standby_closes_and_its_writes_never_reach_the_home() {
 #[ignore = "slow: run by make test-extra"]
 fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
     let _machine = light();
+    // A syncer that is still starting may refuse a peer too.
+    let began = Instant::now();
     let demo = regions("east,west,north");
     demo.wait_healthy();
     demo.ctl(&["kill", "east"]);
     demo.moves_home(&["failover", "--to", "north"]);
     demo.redis("north", 0).becomes(&["SET", "k", "v"], "OK");
     demo.redis("west", 0).becomes(&["GET", "k"], "v");
-    let fenced = Instant::now();
     demo.does(&["link", "fence", "north", "--cluster", "west"]);
     demo.ctl(&["restart", "east"]);
     demo.status_says("`flotilla link rejoin north`");
@@ -91,7 +92,7 @@ fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
     eventually("west logs a fenced peer", || ensure(refusals() > 0, demo.log("west-syncer")));
     demo.does(&["link", "rejoin", "north"]);
     demo.does(&failback);
-    assert!(refusals() <= 1 + fenced.elapsed().as_secs() / 60, "{}", demo.log("west-syncer"));
+    assert!(refusals() <= 1 + began.elapsed().as_secs() / 60, "{}", demo.log("west-syncer"));
     demo.redis("east", 0).becomes(&["GET", "k"], "v");
     demo.verify_equal();
     demo.stop();
