@@ -401,7 +401,11 @@ impl World {
                 }
                 self.send_live_set(&self.mesh.live())
             }
-            Phase::Levelling | Phase::Exchanging => self.merge_pairs(),
+            Phase::Levelling => self.merge_pairs(),
+            Phase::Exchanging => {
+                self.repeat_voided_syncs(cluster, &others);
+                self.merge_pairs()
+            }
         };
         if !done {
             return;
@@ -430,6 +434,19 @@ impl World {
             }
             Phase::Exchanging => self.is_back(cluster, &others),
         }
+    }
+
+    /// A rewind that changes its source resets the cursors of the first one. A real syncer learns of
+    /// that from its log's refusal, but these links are blocked until the cluster is back.
+    fn repeat_voided_syncs(&mut self, cluster: usize, others: &[usize]) {
+        let mut pairs = self.pairs(others, &[cluster]);
+        pairs.retain(|(from, to)| {
+            let source = &self.clusters[from.0][from.1].context;
+            let cursors = cursor::read_all(&self.clusters[to.0][to.1].state.rows);
+            let cursors = cursors.expect("rows in memory can be read");
+            cursors.get(&(source.origin, source.group)).is_some_and(|it| it.position.index == 0)
+        });
+        self.mesh.moving.iter_mut().for_each(|it| it.exchange.pairs.extend(&pairs));
     }
 
     fn is_back(&mut self, cluster: usize, others: &[usize]) {

@@ -126,7 +126,7 @@ fn starting_point(
         Predecessor::OwnLog | Predecessor::Missing => (stored, None),
     };
     if let Some(reason) =
-        home::refuses_log(view, moment, (source, batch.source_slots), cursor.is_some())?
+        home::refuses_log(view, moment, (source, batch.source_slots), cursor.as_ref())?
     {
         return Ok(Err(reason));
     }

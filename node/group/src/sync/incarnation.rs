@@ -11,6 +11,7 @@
 
 use crate::context::GroupContext;
 use crate::sync::full::import_request::SyncSnapshotMeta;
+use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
@@ -176,6 +177,22 @@ pub(crate) fn record_full_sync(view: &mut View<'_>, cut: &SyncSnapshotMeta) -> i
         state.owed.remove(&cut.origin.cluster);
     }
     state.write(view);
+    Ok(())
+}
+
+/// Makes the rejoin wait for another full sync of these slots from a live cluster.
+pub(crate) fn owe_again(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    cluster: ClusterId,
+    slots: SlotRange,
+) -> io::Result<()> {
+    let Some(mut state) = IncarnationState::read(view)? else { return Ok(()) };
+    if LiveSet::read(view)?.is_some_and(|set| set.live.contains(&cluster)) {
+        let owed = state.owed.entry(cluster).or_default();
+        *owed = incomplete::union(owed, slots.common(&context.slots).as_slice());
+        state.write(view);
+    }
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use super::{HomeRow, LocalRow, Moment, Statement, VETTED_MS, has_rows, rewind, settle_inheriting};
 use crate::context::GroupContext;
-use crate::sync::cursor::{self, SourceGroup};
+use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::incarnation;
 use crate::sync::rollback_detection::{self, record::Record};
@@ -10,7 +10,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
 use flotilla_topology::features::Feature;
-use flotilla_topology::ids::ClusterId;
+use flotilla_topology::ids::{ClusterId, LogId};
 use flotilla_topology::refusal;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
@@ -21,16 +21,18 @@ pub(crate) fn refuses_log(
     view: &View<'_>,
     moment: Moment,
     (source, slots): (SourceGroup, SlotRange),
-    has_cursor: bool,
+    cursor: Option<&Cursor>,
 ) -> io::Result<Option<String>> {
     let local = LocalRow::read(view)?;
     if local.is_cut_off() {
         return Ok(Some(refusal::cut_off("receiving")));
     }
-    if local.rewinding {
+    // From its start, the log may have writes that a rewind of its own cluster has undone.
+    let is_reset = cursor.is_some_and(|it| it.position == LogId::default());
+    if local.rewinding || (is_reset && incarnation::needs_full_sync(view, source.0.cluster)?) {
         return Ok(Some(refusal::needs_full_sync()));
     }
-    if has_cursor {
+    if cursor.is_some() {
         return Ok(None);
     }
     if HomeRow::read(view)?.is_some_and(|row| row.cut_off.contains_key(&source.0.cluster)) {

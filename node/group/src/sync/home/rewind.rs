@@ -2,13 +2,15 @@
 //!
 //! It is a rejoin in which the full syncs of one peer, the *source*, replace the row ranges that
 //! differ instead of being joined with them. Nothing else is merged until the source has finished,
-//! so the group then equals an empty one that the source has filled. If the source is fenced,
-//! another peer takes its place. If all peers are, the group goes on with what it has.
+//! so the group then equals an empty one that the source has filled. If the source is fenced
+//! or loses rows, another peer takes its place. If all peers are fenced, the group goes on with what
+//! it has.
 
 use super::{HomeRow, LocalRow, Moment, Statement, has_rows};
 use crate::context::GroupContext;
 use crate::messages::split::SplitRecord;
-use crate::sync::cursor::{self, Cursor, Cursors};
+use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
+use crate::sync::full::import;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::incarnation::{self, IncarnationState};
 use crate::sync::live_set::{self, LiveSet};
@@ -141,13 +143,19 @@ pub(super) fn accept(
     let watermark = |is_wanted: &dyn Fn(&&SourceWatermark) -> bool| {
         cut.heard.iter().filter(is_wanted).map(|heard| heard.closed).max().unwrap_or(Stamp::ZERO)
     };
+    let is_other = |(origin, _): SourceGroup| origin.cluster != cut.origin.cluster;
     for (source @ (origin, group), cursor) in cursor::read_view(view)? {
         let kept = watermark(&|heard| (heard.origin, heard.group) == source);
         if origin != cut.origin && cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
             view.put(keys::cursor(origin, group), reset(cursor.slots, kept).encode(), Parts::NONE);
             receipts::forget(view, source)?;
+            if is_other(source) {
+                // An earlier source may have finished here, and its log has undone writes too.
+                incarnation::owe_again(view, context, origin.cluster, cursor.slots)?;
+            }
         }
     }
+    import::abort(view, is_other)?;
     let mut local = LocalRow { source: Some(cut.origin.cluster), ..LocalRow::read(view)? };
     let mut own = SplitRecord::read(view)?.ancestors;
     own.push(context.group);

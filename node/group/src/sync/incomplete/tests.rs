@@ -21,7 +21,7 @@ use flotilla_model::Effect;
 use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
 use flotilla_model::view::Overlay;
 use flotilla_topology::api::Home;
-use flotilla_topology::ids::{LogId, Origin, ReplicaId};
+use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use tokio::sync::oneshot;
@@ -136,6 +136,38 @@ fn a_rewind_leaves_a_source_that_has_become_incomplete() {
     let cut = SyncSnapshotMeta { holes: Some(Vec::new()), ..snapshot(2, WRITTEN) };
     full_sync(&mut solo, cut, |_| ());
     assert_eq!(LocalRow::decode(&solo.rows[&row]).unwrap(), LocalRow { source: None, ..local });
+}
+
+#[test]
+fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
+    let mut solo = with_home(2);
+    let owed = [2, 3].map(|peer| (ClusterId(peer), vec![SlotRange::ALL])).into();
+    let state = incarnation::IncarnationState { life: HOME.incarnation, owed };
+    solo.rows.insert(keys::single(keys::LIFE), state.encode());
+    let local = LocalRow { rewinding: true, ..LocalRow::default() };
+    solo.rows.insert(keys::single(keys::HOME_LOCAL), local.encode());
+    solo.restart();
+    let [finished, open, holed] = [0, 1, 2].map(|part| {
+        let mut row = HomeRow::new(statement(2), HOME.incarnation);
+        (row.open_in, row.discarded_ms) = (Some(HOME.incarnation), 1);
+        let (group, slots) = (GroupId(part + 11), SlotRange::partition(part, 3));
+        SyncSnapshotMeta { group, slots, home: Some(Box::new(row)), ..between_peers(2, 0) }
+    });
+    full_sync(&mut solo, finished.clone(), |_| ());
+    full_sync(&mut solo, open, |solo| {
+        full_sync(solo, SyncSnapshotMeta { holes: Some(Vec::new()), ..holed }, |_| ());
+        full_sync(solo, snapshot(3, WRITTEN), |_| ());
+    });
+    let state = incarnation::IncarnationState::decode(&solo.rows[&keys::single(keys::LIFE)]);
+    assert_eq!(state.unwrap().owed, [(ClusterId(2), vec![SlotRange::ALL])].into());
+    let (origin, source_group, source_slots) = (finished.origin, finished.group, finished.slots);
+    let batch =
+        RemoteBatch { origin, source_group, source_slots, ..remote_batch(0, &written_by_2()) };
+    let (answer, mut result) = oneshot::channel();
+    solo.submit(Work::Remote { batch, answer });
+    solo.land();
+    let reason = flotilla_topology::refusal::needs_full_sync();
+    assert_eq!(result.try_recv().unwrap(), Answer::Refused { reason });
 }
 
 #[test]
