@@ -99,6 +99,28 @@ fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
 }
 
 #[test]
+fn a_rebuilt_standby_does_not_take_a_fenced_one_for_cut_off() {
+    let _machine = light();
+    let demo = regions("east,west,north");
+    let mut east = demo.redis("east", 0);
+    east.call(&["SET", "k", "v"]);
+    east.becomes(&["WAITDC", "2", "1000"], "2");
+    demo.ctl(&["isolate", "north"]);
+    for region in ["east", "west"] {
+        demo.does(&["link", "fence", "north", "--cluster", region]);
+    }
+    east.call(&["DEL", "k"]);
+    demo.wipe_west();
+    demo.brings_back(&["link", "rejoin", "west"]);
+    demo.ctl(&["heal"]);
+    let status = demo.status_says("`flotilla link rejoin north`");
+    assert!(!status.contains("cut off") && !status.contains("may be missing"), "{status}");
+    demo.brings_back(&["link", "rejoin", "north"]);
+    assert_eq!(demo.redis("north", 0).call(&["GET", "k"]), "nil");
+    demo.ends_healthy();
+}
+
+#[test]
 fn a_failback_saves_what_a_restored_survivor_has_lost() {
     let _machine = light();
     let demo = regions("east,west");

@@ -123,7 +123,7 @@ fn vet(
     if is_marked && has_keys && ours.is_some() {
         return Ok(false);
     }
-    settle_inheriting(view, context, moment, Some(&theirs.statement), &theirs.cut_off)?;
+    settle_inheriting(view, context, moment, Some(&theirs.statement), Some(theirs))?;
     let shared = cut.watermarks_of(context.origin.cluster);
     let shared = shared.filter(|heard| heard.slots.intersects(&context.slots));
     let known = shared.map(|heard| heard.closed.hlc).max();

@@ -18,7 +18,8 @@
 //! 4. A fenced cluster that has not stated the current assignment is *cut off*. Full syncs with it
 //!    are refused on both sides until its rewind has begun (see `rewind`).
 //! 5. The receiver of a full sync takes over the sender's cut-off marks. It gets data that went on
-//!    without those writes, and may outlive the sender.
+//!    without those writes, and may outlive the sender. It also takes over which fenced clusters
+//!    are not cut off, because a rebuilt group has never seen their statements.
 //!
 //! A group that was wiped, restored or created again has forgotten its statements, and may have
 //! accepted writes against them:
@@ -67,7 +68,7 @@ use flotilla_topology::ids::{ClusterId, Incarnation, Origin};
 use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 
 /// The least `HomeRow::discarded_ms` of a vetted group. It answers no cut-off mark.
@@ -238,16 +239,16 @@ pub(crate) fn settle(
     moment: Moment,
     seen: Option<&Statement>,
 ) -> io::Result<()> {
-    settle_inheriting(view, context, moment, seen, &BTreeMap::new())
+    settle_inheriting(view, context, moment, seen, None)
 }
 
-/// As [`settle`], and applies rule 5 to the marks of a full sync's sender.
+/// As [`settle`], and applies rule 5 to the row of a full sync's sender.
 fn settle_inheriting(
     view: &mut View<'_>,
     context: &GroupContext,
     moment: Moment,
     seen: Option<&Statement>,
-    marks: &BTreeMap<ClusterId, u64>,
+    sender: Option<&HomeRow>,
 ) -> io::Result<()> {
     let is_incomplete = incomplete::settle(view)?;
     incomplete::tombstones::settle(view, context)?;
@@ -279,9 +280,14 @@ fn settle_inheriting(
     }
     local.is_handed_over &= !is_incomplete;
     rewind::follow(view, context, &mut local)?;
-    for (cluster, at_ms) in marks.iter().filter(|(cluster, _)| **cluster != own.cluster) {
-        let mark = row.cut_off.entry(*cluster).or_default();
-        *mark = (*mark).max(*at_ms);
+    if let Some(sender) = sender {
+        for (cluster, at_ms) in sender.cut_off.iter().filter(|(it, _)| **it != own.cluster) {
+            let mark = row.cut_off.entry(*cluster).or_default();
+            *mark = (*mark).max(*at_ms);
+        }
+        if sender.statement.home == row.statement.home {
+            row.judged.extend(sender.judged.iter().filter(|it| **it != own.cluster));
+        }
     }
     if let Some(peers) = Peers::read(view, context, row.statement.home)? {
         if local.is_cut_off() && peers.set.live.is_empty() {
