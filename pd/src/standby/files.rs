@@ -1,11 +1,12 @@
 //! The files with cut-off writes in a PD's directory. Only an operator deletes one with records.
 
 use anyhow::Context;
+use flotilla_base::time::format_time;
 use flotilla_procedures::report::Acknowledged;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Of all files together. They also leave at least half of the free space to PD's store.
 const BYTES_MAX: u64 = 1 << 30;
@@ -50,12 +51,18 @@ pub(super) fn notices(pd_dir: &Path, pd: &str, known: &mut Known) -> Vec<String>
             _ if is_partial(&path) => {}
             0 => drop(std::fs::remove_file(path)),
             _ => {
-                let key = (path.clone(), path.metadata().and_then(|it| it.modified()).ok());
+                let saved_at = path.metadata().and_then(|it| it.modified()).ok();
+                let key = (path.clone(), saved_at);
                 let found =
                     before.get(&key).copied().unwrap_or_else(|| Acknowledged::of_file(&path));
                 known.insert(key, found);
                 let advice = found.advice(&path.display().to_string());
-                lines.push(format!("PD `{pd}` has saved writes that a failover cut off; {advice}"));
+                let since_1970 = saved_at.and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+                let time = since_1970.map(|it| format_time(it.as_millis() as u64));
+                let when = time.map_or(String::new(), |time| format!(" before {time}"));
+                lines.push(format!(
+                    "PD `{pd}` has saved writes that a failover cut off{when}; {advice}"
+                ));
             }
         }
     }
@@ -100,9 +107,12 @@ mod tests {
         std::fs::write(&partial, "{").unwrap();
         std::fs::write(&empty, "").unwrap();
         std::fs::write(&path, "{}\n").unwrap();
-        std::fs::File::options().write(true).open(&path).unwrap().set_len(BYTES_MAX - 10).unwrap();
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        file.set_len(BYTES_MAX - 10).unwrap();
+        file.set_modified(UNIX_EPOCH + std::time::Duration::from_secs(60)).unwrap();
         let lines = notices(dir.path(), "pd", &mut Known::new());
         assert!(lines.len() == 1 && lines[0].contains(&format!("apply {}`", path.display())));
+        assert!(lines[0].contains("cut off before 1970-01-01T00:01:00"), "{lines:?}");
         assert!(lines[0].ends_with("keep the file unless that succeeds with no key skipped"));
         assert!(partial.exists() && !empty.exists());
         prepare(dir.path(), "east").unwrap();
