@@ -149,7 +149,7 @@ pub(super) fn accept(
         if origin != cut.origin && cursor.slots.intersects(&cut.slots) && kept < cursor.closed {
             view.put(keys::cursor(origin, group), reset(cursor.slots, kept).encode(), Parts::NONE);
             receipts::forget(view, source)?;
-            if is_other(source) {
+            if is_other(source) && !live_set::has_ended(view, origin)? {
                 // An earlier source may have finished here, and its log has undone writes too.
                 incarnation::owe_again(view, context, origin.cluster, cursor.slots)?;
             }

@@ -24,6 +24,7 @@ use flotilla_topology::api::Home;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
+use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
 const WRITTEN: Hlc = Hlc(500);
@@ -138,15 +139,23 @@ fn a_rewind_leaves_a_source_that_has_become_incomplete() {
     assert_eq!(LocalRow::decode(&solo.rows[&row]).unwrap(), LocalRow { source: None, ..local });
 }
 
-#[test]
-fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
-    let mut solo = with_home(2);
-    let owed = [2, 3].map(|peer| (ClusterId(peer), vec![SlotRange::ALL])).into();
+fn owed(solo: &Solo) -> BTreeMap<ClusterId, Vec<SlotRange>> {
+    incarnation::IncarnationState::decode(&solo.rows[&keys::single(keys::LIFE)]).unwrap().owed
+}
+
+fn rewind_from(solo: &mut Solo, peers: &[u8]) {
+    let owed = peers.iter().map(|peer| (ClusterId(*peer), vec![SlotRange::ALL])).collect();
     let state = incarnation::IncarnationState { life: HOME.incarnation, owed };
     solo.rows.insert(keys::single(keys::LIFE), state.encode());
     let local = LocalRow { rewinding: true, ..LocalRow::default() };
     solo.rows.insert(keys::single(keys::HOME_LOCAL), local.encode());
     solo.restart();
+}
+
+#[test]
+fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
+    let mut solo = with_home(2);
+    rewind_from(&mut solo, &[2, 3]);
     let [finished, open, holed] = [0, 1, 2].map(|part| {
         let mut row = HomeRow::new(statement(2), HOME.incarnation);
         (row.open_in, row.discarded_ms) = (Some(HOME.incarnation), 1);
@@ -158,8 +167,7 @@ fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
         full_sync(solo, SyncSnapshotMeta { holes: Some(Vec::new()), ..holed }, |_| ());
         full_sync(solo, snapshot(3, WRITTEN), |_| ());
     });
-    let state = incarnation::IncarnationState::decode(&solo.rows[&keys::single(keys::LIFE)]);
-    assert_eq!(state.unwrap().owed, [(ClusterId(2), vec![SlotRange::ALL])].into());
+    assert_eq!(owed(&solo), [(ClusterId(2), vec![SlotRange::ALL])].into());
     let (origin, source_group, source_slots) = (finished.origin, finished.group, finished.slots);
     let batch =
         RemoteBatch { origin, source_group, source_slots, ..remote_batch(0, &written_by_2()) };
@@ -168,6 +176,17 @@ fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
     solo.land();
     let reason = flotilla_topology::refusal::needs_full_sync();
     assert_eq!(result.try_recv().unwrap(), Answer::Refused { reason });
+}
+
+#[test]
+fn a_rewind_does_not_wait_for_a_cluster_that_was_fenced_when_it_began() {
+    let mut solo = having([1500, 1500]);
+    solo.assign(1, 3);
+    solo.set_peers(2, &[3], &[2]);
+    rewind_from(&mut solo, &[3]);
+    solo.set_peers(3, &[2, 3], &[]);
+    full_sync(&mut solo, between_peers(3, 1200), |_| ());
+    assert_eq!(owed(&solo), [].into());
 }
 
 #[test]
@@ -634,11 +653,13 @@ fn a_lagging_group_does_not_vouch_for_what_a_removed_cluster_has_written_to_the_
 
 #[test]
 fn a_peer_that_was_filled_after_a_removal_vouches_for_the_removed_cluster() {
-    for (heard_ms, is_skipped) in [(0, true), (1800, false)] {
+    let (all, others) = (SlotRange::ALL, SlotRange::partition(1, 2));
+    for (slots, heard_ms, is_skipped) in [(all, 0, true), (all, 1800, false), (others, 1800, true)]
+    {
         let mut solo = having([1500, 1500]);
         solo.set_peers(2, &[3], &[4]);
         lose(&mut solo, &[HOLE]);
-        let (slots, closed) = (SlotRange::ALL, sample::stamp(heard_ms, 1));
+        let closed = sample::stamp(heard_ms, 1);
         let heard = vec![SourceWatermark { origin: HOME, group: GROUP, slots, closed }];
         full_sync(&mut solo, SyncSnapshotMeta { heard, ..snapshot(3, WRITTEN) }, |_| ());
         assert_eq!(skips(&solo, [1500]), [is_skipped]);

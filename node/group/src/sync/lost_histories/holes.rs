@@ -33,11 +33,15 @@ impl Side<'_> {
         left
     }
 
-    /// Whether it was filled from `other` after the removal of this watermark's cluster. It then
-    /// has that cluster's rows, but no watermark.
-    fn was_filled_after(&self, removed: &SourceWatermark, other: &Side<'_>) -> bool {
-        self.watermarks_of(removed.origin.cluster).next().is_none()
-            && self.watermarks_of(other.cluster).any(|it| it.closed.hlc > removed.closed.hlc)
+    /// The same for a removed cluster. Where `other` was filled from this copy after the removal, it
+    /// has that cluster's rows but no watermark.
+    fn holes_ahead_of_removed(&self, ahead: &SourceWatermark, other: &Side<'_>) -> Vec<SlotRange> {
+        let mut left = self.holes_ahead(ahead, other);
+        if other.watermarks_of(ahead.origin.cluster).next().is_none() {
+            let later = other.watermarks_of(self.cluster).filter(|it| it.closed > ahead.closed);
+            later.for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
+        }
+        left
     }
 }
 
@@ -73,9 +77,11 @@ pub(super) fn entries(
             let cluster = ahead.origin.cluster;
             let is_fenced =
                 set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster);
-            let is_removed = cluster != theirs.cluster && !set.live.contains(&cluster);
-            if is_fenced || (is_removed && !other.was_filled_after(ahead, copy)) {
-                add(cluster, &copy.holes_ahead(ahead, other), through(ahead.closed.hlc));
+            let gap = through(ahead.closed.hlc);
+            if is_fenced {
+                add(cluster, &copy.holes_ahead(ahead, other), gap);
+            } else if cluster != theirs.cluster && !set.live.contains(&cluster) {
+                add(cluster, &copy.holes_ahead_of_removed(ahead, other), gap);
             }
         }
     }
