@@ -1,7 +1,7 @@
 # From the root of the repository: docker build -f deploy/Dockerfile -t flotilla:0.6.0 .
 # For a published port, `node --standalone` needs `--bind 0.0.0.0` and a password.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN --mount=type=cache,target=/root/.cache,sharing=locked \

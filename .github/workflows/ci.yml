@@ -14,7 +14,7 @@ permissions:
 
 env:
   # The compiler that the lints and the PGO profile are for.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 
 jobs:
   test:
@@ -44,7 +44,7 @@ jobs:
     needs: test
     runs-on: ubuntu-24.04
     # The packages then also run on the oldest supported system.
-    container: rust:1.95.0-bookworm
+    container: rust:1.100.1-bookworm
     timeout-minutes: 120
     steps:
       - uses: actions/checkout@v4

@@ -2,8 +2,8 @@
 //!
 //! Files are recognised by their extensions; nothing here knows their formats.
 
-use rand::Rng;
 use rand::seq::IndexedRandom;
+use rand::{Rng, RngExt};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -98,7 +98,7 @@ pub fn inflict(
 /// restores it. After a split, the logs of two groups hold it. Returns the files.
 pub(crate) fn damage_value(dir: &Path, value: &[u8]) -> io::Result<Vec<PathBuf>> {
     let damage = |dir: PathBuf, extension: &str| -> io::Result<Vec<PathBuf>> {
-        let parts = Vec::from_iter(value.chunks_exact(VALUE_PART_BYTES));
+        let (parts, _) = value.as_chunks::<VALUE_PART_BYTES>();
         let mut damaged = Vec::new();
         for (path, _) in files_in(&dir, extension)? {
             let (bytes, file) =

@@ -59,7 +59,7 @@ impl Watch {
 async fn watch(census: Census, peaks: &Arc<Mutex<Peaks>>) {
     let mut tick = tokio::time::interval(PERIOD);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    for round in 0.. {
+    for round in 0..u64::MAX {
         tick.tick().await;
         let vitals = census();
         let asked = vitals.iter().map(|vital| look(vital, peaks));

@@ -20,34 +20,52 @@ fn replace_error() {
     }
 }
 
-macro_rules! wrap {
-    ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {$(
+/// Calls the C library's function with this name and type.
+macro_rules! forward {
+    ($name:ident($($argument:ident),*) as $function:ty) => {{
+        static NEXT: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
+        if NEXT.load(Ordering::Relaxed).is_null() {
+            let name = concat!(stringify!($name), "\0").as_ptr().cast();
+            // SAFETY: the name ends with NUL.
+            NEXT.store(unsafe { libc::dlsym(libc::RTLD_NEXT, name) }, Ordering::Relaxed);
+        }
+        // SAFETY: the C library has a function with this name and signature, and the caller meets
+        // its requirements.
+        let result = unsafe {
+            let next = NEXT.load(Ordering::Relaxed);
+            std::mem::transmute::<*mut c_void, $function>(next)($($argument),*)
+        };
+        if result < 0 {
+            replace_error();
+        }
+        result
+    }};
+}
+
+macro_rules! wrap_open {
+    ($($name:ident),*) => {$(
         #[unsafe(no_mangle)]
-        unsafe extern "C" fn $name($($argument: $kind),*) -> $result {
-            type Function = unsafe extern "C" fn($($kind),*) -> $result;
-            static NEXT: AtomicPtr<c_void> = AtomicPtr::new(null_mut());
-            if NEXT.load(Ordering::Relaxed).is_null() {
-                let name = concat!(stringify!($name), "\0").as_ptr().cast();
-                // SAFETY: the name ends with NUL.
-                NEXT.store(unsafe { libc::dlsym(libc::RTLD_NEXT, name) }, Ordering::Relaxed);
-            }
-            // SAFETY: the C library has a function with this name and signature, and the caller
-            // meets its requirements. Linux passes the optional argument of `open` like any other.
-            let result = unsafe {
-                let next = NEXT.load(Ordering::Relaxed);
-                std::mem::transmute::<*mut c_void, Function>(next)($($argument),*)
-            };
-            if result < 0 {
-                replace_error();
-            }
-            result
+        unsafe extern "C" fn $name(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+            let creates = flags & libc::O_CREAT != 0 || flags & libc::O_TMPFILE == libc::O_TMPFILE;
+            // SAFETY: a caller that creates a file passes its mode.
+            let mode = if creates { unsafe { rest.next_arg::<mode_t>() } } else { 0 };
+            forward!($name(path, flags, mode) as unsafe extern "C" fn(*const c_char, c_int, ...) -> c_int)
         }
     )*};
 }
 
+macro_rules! wrap {
+    ($($name:ident($($argument:ident: $kind:ty),*) -> $result:ty;)*) => {$(
+        #[unsafe(no_mangle)]
+        unsafe extern "C" fn $name($($argument: $kind),*) -> $result {
+            forward!($name($($argument),*) as unsafe extern "C" fn($($kind),*) -> $result)
+        }
+    )*};
+}
+
+wrap_open!(open, open64);
+
 wrap! {
-    open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
-    open64(path: *const c_char, flags: c_int, mode: mode_t) -> c_int;
     write(file: c_int, bytes: *const c_void, count: size_t) -> ssize_t;
     pwrite(file: c_int, bytes: *const c_void, count: size_t, at: off_t) -> ssize_t;
     pwrite64(file: c_int, bytes: *const c_void, count: size_t, at: off64_t) -> ssize_t;

@@ -1,6 +1,6 @@
 //! Key distributions: uniform, Zipfian, or the keys that one node leads.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 

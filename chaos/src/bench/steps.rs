@@ -2,7 +2,7 @@
 
 use super::case::{Material, Words};
 use super::keys::SCATTER;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Writes one command, with spaces between its words. Each `?` becomes a new random value.

@@ -8,7 +8,7 @@ use super::replies::Replies;
 use super::steps::Steps;
 use super::timeline::LATENCY_MAX_US;
 use hdrhistogram::Histogram;
-use rand::Rng;
+use rand::RngExt;
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;

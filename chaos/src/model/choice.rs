@@ -4,7 +4,7 @@
 //! it came from, and `cut-off apply` links no unrelated keys.
 
 use super::value::{Action, Contents, Expiry, Op, State, Type};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 

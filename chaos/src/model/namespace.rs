@@ -9,7 +9,7 @@ use crate::checkers::Violation;
 use crate::checkers::exactly_once::Outcome;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
@@ -225,8 +225,8 @@ impl Model {
         let missing = (0..self.pairs.len()).filter(|pair| self.pairs[*pair].is_missing_in(region));
         let (recent, older): (Vec<_>, Vec<_>) = missing.partition(|it| self.written.contains(it));
         let (rng, most) = (&mut self.chooser.rng, most.min(self.pairs.len()));
-        let mut chosen = recent.into_iter().choose_multiple(rng, most);
-        chosen.extend(older.into_iter().choose_multiple(rng, most - chosen.len()));
+        let mut chosen = recent.into_iter().sample(rng, most);
+        chosen.extend(older.into_iter().sample(rng, most - chosen.len()));
         chosen
     }
 

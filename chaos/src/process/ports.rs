@@ -1,7 +1,7 @@
 //! Free ports: picked below the kernel's range for outgoing connections, so that none of those
 //! takes a port between its release and the start of the process that was promised it.
 
-use rand::Rng;
+use rand::RngExt;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;

@@ -20,7 +20,7 @@ use crate::resp::Client;
 use flotilla_topology::api::LinkOp;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 use values::{Filler, Readers, SMALL_KEYS, TIMEOUT, WriteOutcome};
 

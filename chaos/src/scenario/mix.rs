@@ -6,7 +6,7 @@
 use super::{Accident, Report, Scenario, Settings, World};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A fault of either family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -62,7 +62,7 @@ use flotilla_topology::ids::Role;
 use mix::Mix;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -228,7 +228,7 @@ pub async fn run(world: &dyn World, scenario: Scenario, seed: u64, settings: &Se
             scenario.needs()
         ));
     }
-    trial.strike(scenario, &mut rng).await;
+    trial.inject(scenario, &mut rng).await;
     trial.finish().await
 }
 
@@ -254,7 +254,7 @@ pub async fn storm(
             if rng.random_ratio(1, KILLS_PER_SQUALL)
                 && let Some(squall) = squalls.choose(&mut rng)
             {
-                trial.strike(*squall, &mut rng).await;
+                trial.inject(*squall, &mut rng).await;
             }
             let names: Vec<String> = world.members().into_iter().map(|one| one.name).collect();
             let Some(victim) = names.choose(&mut rng) else { break };

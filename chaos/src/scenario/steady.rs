@@ -309,7 +309,7 @@ async fn write_large(addresses: Vec<String>, prefix: String, written: &AtomicU64
     let mut tick = tokio::time::interval(Duration::from_secs(1) / LARGE_PER_SECOND);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut client: Option<Client> = None;
-    for number in 0u64.. {
+    for number in 0..u64::MAX {
         tick.tick().await;
         let address = &addresses[number as usize % addresses.len()];
         let mut line = match client.take() {

@@ -24,9 +24,9 @@ use super::trial::Trial;
 use super::world;
 use crate::wan::Path;
 use flotilla_topology::ids::Role;
-use rand::Rng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 
 /// How far clocks jump, forth or back.
@@ -47,7 +47,13 @@ fn bad(usual: Path) -> Path {
 impl Trial<'_> {
     /// Breaks something, waits for writes where a quorum is left, repairs it, and waits for writes
     /// everywhere.
-    pub async fn strike(&mut self, scenario: Scenario, rng: &mut SmallRng) {
+    pub async fn strike(&mut self, scenario: Scenario, rng: &mut rand_09::rngs::SmallRng) {
+        let mut rng = SmallRng::seed_from_u64(rand_09::RngCore::next_u64(rng));
+        self.inject(scenario, &mut rng).await;
+    }
+
+    /// [`Trial::strike`], whose released signature names the generator of rand 0.9.
+    pub(super) async fn inject(&mut self, scenario: Scenario, rng: &mut SmallRng) {
         let members = self.world.members();
         let pick = |names: Vec<String>, rng: &mut SmallRng| names.choose(rng).cloned();
         let of_role = |role: Role| -> Vec<String> {

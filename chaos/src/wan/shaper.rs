@@ -10,7 +10,7 @@
 //! datagram is dropped after 50 ms of queueing.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 use std::time::{Duration, Instant};
 

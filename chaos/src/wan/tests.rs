@@ -355,7 +355,7 @@ async fn udp_carries_bursts_at_full_speed() {
             segment_size: Some(DATAGRAM),
             src_ip: None,
         };
-        state.send((&source).into(), &transmit).unwrap();
+        state.try_send((&source).into(), &transmit).unwrap();
     }
     tokio::task::spawn_blocking(move || receiver.join().unwrap()).await.unwrap();
     let rate = BYTES as f64 / 1e6 / started.elapsed().as_secs_f64();

@@ -1,7 +1,7 @@
 //! Chooses a client's next operation from its RNG and the operation count of all clients.
 
 use crate::history::Op;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Keys of one family that are in use at a time: few, so that clients contend for them.

@@ -6,7 +6,7 @@ use crate::checkers::exactly_once;
 use crate::history::{Answer, Op, Record};
 use crate::resp::{Client, RespError, Value};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use super::gate::Gate;
 use crate::resp::{Client, RespError, Value};
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,7 +12,7 @@ use crate::checkers::Violation;
 use crate::checkers::no_resurrection::{Deaths, Subject};
 use crate::resp::Value;
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

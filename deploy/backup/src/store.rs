@@ -87,7 +87,7 @@ impl Store {
         let failed = |error: &dyn std::fmt::Display| Error::Usage(format!("{location}: {error}"));
         let prefix = Path::parse(prefix).map_err(|error| failed(&error))?;
         // An error means that a provider is installed already.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = flotilla_net::tls::crypto_provider().install_default();
         let objects = settings.with_bucket_name(bucket).build().map_err(|error| failed(&error))?;
         Ok(Store { objects: Arc::new(objects), prefix, location })
     }

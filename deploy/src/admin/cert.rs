@@ -308,7 +308,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (ca, out) = (dir.path().join("ca"), dir.path().join("certs"));
         let (ca, out) = (ca.to_str().unwrap(), out.to_str().unwrap());
-        flotilla_cert(&["authority", "--out", ca]).unwrap();
+        assert_eq!(flotilla_cert(&["authority", "--out", ca]).unwrap(), ExitCode::SUCCESS);
         let again = flotilla_cert(&["authority", "--out", ca]).unwrap_err().to_string();
         assert!(again.contains("already exists"), "{again}");
 
@@ -331,8 +331,8 @@ mod tests {
                 "10.0.0.7",
             ])
         };
-        issue("1", "east-n1").unwrap();
-        issue("1", "east-n2").unwrap();
+        assert_eq!(issue("1", "east-n1").unwrap(), ExitCode::SUCCESS);
+        assert_eq!(issue("1", "east-n2").unwrap(), ExitCode::SUCCESS);
         assert!(issue("1", "east-n1").unwrap_err().to_string().contains("already exists"));
         assert!(issue("0", "east-n3").is_err());
         assert!(issue("1", "../n3").unwrap_err().to_string().contains("cannot be used"));

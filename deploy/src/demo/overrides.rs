@@ -131,7 +131,7 @@ mod tests {
     use crate::parsed;
     use rand::rngs::SmallRng;
     use rand::seq::IndexedRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn settings_are_typed_nested_and_the_last_one_counts() {

@@ -18,7 +18,7 @@ impl System {
             system.add(file, "");
         }
         ["clang", "mold", "ccache", "protoc"].iter().for_each(|name| system.program(name, ""));
-        system.program("cargo", "cargo 1.99.0");
+        system.program("cargo", "cargo 1.999.0");
         let path = std::env::var_os("PATH").unwrap();
         for name in UTILITIES {
             let found = std::env::split_paths(&path).map(|it| it.join(name)).find(|it| it.exists());

@@ -22,11 +22,10 @@ pub fn config(
     roots: RootCertStore,
     identity: Option<&(PathBuf, PathBuf)>,
 ) -> Result<Arc<ClientConfig>, String> {
-    let builder =
-        ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default TLS versions")
-            .with_root_certificates(roots);
+    let builder = ClientConfig::builder_with_provider(flotilla_net::tls::crypto_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default TLS versions")
+        .with_root_certificates(roots);
     let Some((cert, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
     let secret = PrivateKeyDer::from_pem_file(key).map_err(|error| match error {
         pem::Error::Io(error) => unusable(key, error),

@@ -134,12 +134,12 @@ impl Ledger {
 
     /// The inverse of [`Ledger::to_records`]. Any bytes are valid records.
     pub(crate) fn from_records(records: &[u8]) -> Ledger {
-        let entry = |record: &[u8]| {
+        let entry = |record: &[u8; RECORD_BYTES]| {
             let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| record[at + i]));
             let (bytes, tombstones) = (number(SECTION_BYTES), number(SECTION_BYTES + 8));
             (record[..SECTION_BYTES].to_vec(), Garbage { bytes, tombstones })
         };
-        Ledger(records.chunks_exact(RECORD_BYTES).map(entry).collect())
+        Ledger(records.as_chunks().0.iter().map(entry).collect())
     }
 }
 

@@ -321,14 +321,14 @@ impl Parking {
             return false;
         }
         let mut state = self.state.lock();
-        let silent = match &mut *state {
-            State::Follows { heard, timeout, .. } => {
-                *heard = now.min(*heard + late);
-                if now <= *heard + settings.lease() + *timeout {
-                    return false;
-                }
-                true
+        if let State::Follows { heard, timeout, .. } = &mut *state {
+            *heard = now.min(*heard + late);
+            if now <= *heard + settings.lease() + *timeout {
+                return false;
             }
+        }
+        let silent = match *state {
+            State::Follows { .. } => true,
             // The replica led and has learned of a newer leader, or it was woken.
             State::Leads { .. } | State::Waking { .. } => false,
             State::Awake { .. } => return false,

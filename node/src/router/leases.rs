@@ -54,7 +54,8 @@ impl Leases {
         let used = self.0.iter_mut().filter_map(|(group, lease)| {
             std::mem::take(&mut lease.used).then(|| (*group, lease.leader.clone()))
         });
-        Some(used.collect()).filter(|_| !self.is_empty())
+        let used = used.collect();
+        (!self.is_empty()).then_some(used)
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -117,7 +117,7 @@ impl Comparison<'_> {
         let is_overwritten = ours.register.as_ref().is_some_and(|it| self.is_cut_off(it.stamp));
         let value = ours.value(self.returning.head.floor_at(self.now_ms))?;
         let is_removed = !is_overwritten && self.lacks_without_cause(set.stamp);
-        Some((set.stamp, arguments(ty, value).pop()?)).filter(|_| is_removed)
+        is_removed.then_some((set.stamp, arguments(ty, value).pop()?))
     }
 
     /// The visible elements that the survivor has received and no longer has.

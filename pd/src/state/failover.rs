@@ -242,8 +242,7 @@ impl State {
         }
         let voters = self.available_voters()?;
         // A dry run precedes the assignment.
-        let first =
-            Some(Home { epoch: 1, cluster: self.settings.cluster }).filter(|_| change.dry_run);
+        let first = change.dry_run.then_some(Home { epoch: 1, cluster: self.settings.cluster });
         let Some(home) = home.or(first) else { refuse!("namespace `{namespace}` has no home") };
         let version = known.map_or(0, |policy| policy.guard.version);
         let (since, first_home) = match known.filter(|policy| policy.guard.automatic) {

@@ -131,7 +131,9 @@ impl Charge {
     /// `None` if the budget for held appends is used up.
     fn of(bytes: usize, budget: &Arc<SendBudget>) -> Option<Charge> {
         let before = budget.held.fetch_add(bytes, Ordering::Relaxed);
-        Some(Charge(bytes, Arc::clone(budget))).filter(|_| before < budget.limit)
+        // Dropping it gives the bytes back.
+        let charge = Charge(bytes, Arc::clone(budget));
+        (before < budget.limit).then_some(charge)
     }
 }
 

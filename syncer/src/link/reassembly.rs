@@ -118,7 +118,7 @@ mod tests {
     use super::*;
     use rand::rngs::StdRng;
     use rand::seq::SliceRandom;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn shuffled_and_overlapping_pieces_give_the_stream() {

@@ -154,7 +154,8 @@ impl Peers {
 
     /// As [`Peers::all`], unless the peers belong to another incarnation of this cluster.
     pub fn all_in(&self, incarnation: Incarnation) -> Option<Vec<Peer>> {
-        Some(self.all()).filter(|_| self.kept.lock().incarnation == incarnation)
+        let all = self.all();
+        (self.kept.lock().incarnation == incarnation).then_some(all)
     }
 
     /// Handles of all peers, for an assignment.

@@ -58,7 +58,7 @@ impl Dead {
         let popped_list = self.before == Before::PoppedList;
         let dead = (self.to, self.from);
         let late = (self.third(), self.to);
-        let late = Some(late).filter(|_| popped_list && rng.chance(50));
+        let late = (popped_list && rng.chance(50)).then_some(late);
         (late.into_iter().chain([dead]).collect(), if popped_list { 5 } else { 0 })
     }
 

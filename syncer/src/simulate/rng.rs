@@ -1,7 +1,7 @@
 //! A seeded random number generator.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// The source of all random decisions in one history.
 pub struct SimRng {

@@ -17,7 +17,7 @@ use flotilla_topology::slot::{SLOT_COUNT, Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use proptest::prelude::*;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -13,7 +13,7 @@ use super::{Bound, CONNECTIONS, Figure, Linked, Method, Region, ms};
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
 use rand::rngs::SmallRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 

@@ -10,7 +10,7 @@ use crate::vitals::metric;
 use anyhow::{Context, Result};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Instant;
 
 const TARGET: f64 = 0.6;

@@ -16,7 +16,7 @@ use crate::scenario::trial::Trial;
 use crate::scenario::world::{Machines, Separable};
 use crate::wan::Path;
 use crate::workload::{Bulk, text, words};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use std::time::Instant;

@@ -18,7 +18,7 @@ use anyhow::{Context, Result};
 use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;

@@ -17,7 +17,7 @@ use crate::scenario::trial::Trial;
 use crate::scenario::world::{self, LinkView, Machines};
 use crate::workload::Gate;
 use flotilla_topology::api::LinkState;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 

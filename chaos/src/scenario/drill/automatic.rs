@@ -22,7 +22,7 @@ use Step::{AwaitStandby, AwaitTakeover, Cut, CutOneWay, Freeze, Kill, KillProces
 use Step::{MustRun, Restore, Snapshot, Start, WaitMs, Wipe};
 use anyhow::{Context, Result, ensure};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::future::pending;
 use std::time::Duration;
 

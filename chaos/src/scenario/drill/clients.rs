@@ -111,7 +111,7 @@ impl Drill<'_> {
     /// Tries to write until the future is dropped, and logs each change of the outcome.
     pub(super) async fn keep_writing(&self, region: Name, namespace: Name) {
         let mut last = [String::new(), String::new()];
-        for number in 0.. {
+        for number in 0..usize::MAX {
             self.await_quiet(false).await;
             let (tag, last) = (TAGS[number % TAGS.len()], &mut last[number % TAGS.len()]);
             let result = self.write(region, namespace, tag, number).await;

@@ -66,7 +66,7 @@ impl Drill<'_> {
     /// Runs rounds until the future is dropped.
     pub(super) async fn keep_pipelining(&self, region: Name, namespace: Name) {
         let rng = &mut SmallRng::seed_from_u64(self.plan.seed);
-        for number in 0u64.. {
+        for number in 0..u64::MAX {
             self.await_quiet(false).await;
             let connect = || self.connect(region, namespace);
             if let Ok(clients) = tokio::try_join!(connect(), connect()) {

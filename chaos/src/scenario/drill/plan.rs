@@ -16,7 +16,7 @@ use super::step::Step;
 use Step::{AwaitFullSync, Ballast, Cut, During, Interrupted, Kill, MustRun};
 use Step::{Restore, Run, Snapshot, Start, Throttle, Unthrottle, WaitMs, Wipe};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::fmt;
 
 pub(super) const AWAIT_HEALTHY: &str = "status --wait --timeout 50s";

@@ -30,7 +30,7 @@ use flotilla_topology::ids::Role;
 use flotilla_topology::policy::SplitPhase;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -105,8 +105,8 @@ struct Pages<'a> {
 
 /// The value of a name in a flat array of names and values.
 fn field<'r>(pairs: &'r Reply, name: &str) -> &'r Reply {
-    let found = items(pairs).chunks_exact(2).find(|pair| text(&pair[0]) == name);
-    found.map_or(&Reply::Null, |pair| &pair[1])
+    let found = items(pairs).as_chunks().0.iter().find(|[key, _]| text(key) == name);
+    found.map_or(&Reply::Null, |[_, value]| value)
 }
 
 impl Pages<'_> {
@@ -155,10 +155,10 @@ impl Pages<'_> {
                 b"SSCAN" => words.into_iter().for_each(|one| (self.each)(RdbItem::Member(one))),
                 b"HSCAN" => self.fields(&words)?,
                 _ => {
-                    for pair in words.chunks_exact(2) {
-                        let score = String::from_utf8_lossy(&pair[1]).parse();
+                    for [member, score] in words.as_chunks().0 {
+                        let score = String::from_utf8_lossy(score).parse();
                         let score = score.map_err(|_| self.target.unexpected("ZSCAN"))?;
-                        (self.each)(RdbItem::Scored(pair[0].clone(), score));
+                        (self.each)(RdbItem::Scored(member.clone(), score));
                     }
                 }
             }
@@ -174,7 +174,7 @@ impl Pages<'_> {
         let mut args = vec![&b"HPEXPIRETIME"[..], self.key, b"FIELDS", count.as_bytes()];
         args.extend(words.iter().step_by(2).map(|name| &name[..]));
         let expiries = self.target.call(&args)?;
-        for (pair, expiry) in words.chunks_exact(2).zip(items(&expiries)) {
+        for (pair, expiry) in words.as_chunks::<2>().0.iter().zip(items(&expiries)) {
             let expires_ms = match expiry {
                 Reply::Int(-1) => None,
                 // -2 is a field that has just expired.

@@ -3,7 +3,7 @@
 use crate::failover::damaged_members::automatic;
 use crate::harness::{Demo, Redis, alone, busy, ensure, eventually, output_text};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::Path;
 use std::process::Command;
 use std::thread::sleep;

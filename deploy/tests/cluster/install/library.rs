@@ -85,7 +85,7 @@ fn build_outside(work: &Path) -> PathBuf {
     let rocksdb = work.join("rocksdb.toml");
     run(Command::new("../.ci/rocksdb").arg("prebuilt").arg(&rocksdb));
     if fs::read_to_string(work.join("commit")).ok().as_ref() != Some(&commit) {
-        remove_own_crates(&target.join("debug/deps"));
+        remove_own_crates(&target.join("debug/build"));
         fs::write(work.join("commit"), commit).unwrap();
     }
     run(cargo(&["build", "--config"]).arg(rocksdb));
@@ -93,11 +93,11 @@ fn build_outside(work: &Path) -> PathBuf {
 }
 
 /// Cargo would keep what it has built from each earlier commit.
-fn remove_own_crates(deps: &Path) {
-    for entry in fs::read_dir(deps).into_iter().flatten().map(Result::unwrap) {
+fn remove_own_crates(build: &Path) {
+    for entry in fs::read_dir(build).into_iter().flatten().map(Result::unwrap) {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.contains("flotilla_") || name.starts_with("kv_service") {
-            fs::remove_file(entry.path()).unwrap();
+        if name.starts_with("flotilla-") || name == "kv_service" {
+            fs::remove_dir_all(entry.path()).unwrap();
         }
     }
 }

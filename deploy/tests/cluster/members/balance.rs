@@ -4,7 +4,7 @@ use crate::harness::{Demo, busy, eventually, metric, show};
 use flotilla_topology::api::{GroupInfo, Status};
 use flotilla_topology::slot::Slot;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
+use rand::{Rng, SeedableRng};
 use serde_json::Value as Json;
 use std::time::{Duration, Instant};
 

@@ -66,7 +66,7 @@ enum Served {
 /// Shakes hands as somebody who does not care whom it reaches: our own client would refuse to show
 /// such a certificate.
 fn shown_certificate(address: &str, pem: Option<&(String, String)>) -> Served {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(flotilla_net::tls::crypto_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
@@ -129,7 +129,7 @@ impl ServerCertVerifier for Anybody {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let ring = rustls::crypto::ring::default_provider();
+        let ring = flotilla_net::tls::crypto_provider();
         ring.signature_verification_algorithms.supported_schemes()
     }
 }

@@ -5,7 +5,7 @@ use crate::harness::{
 };
 use flotilla_base::clock::wall_ms;
 use flotilla_chaos::resp::Value;
-use rand::RngCore;
+use rand::Rng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

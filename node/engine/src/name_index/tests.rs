@@ -8,7 +8,7 @@ use flotilla_model::keys::RowKey;
 use flotilla_model::view::Rows;
 use flotilla_topology::ids::{GroupId, ReplicaId};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const TABLET: TabletId = TabletId(1);
 

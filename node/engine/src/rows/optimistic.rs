@@ -33,10 +33,12 @@ pub fn read_consistently<T>(
     read: impl Fn(&dyn Rows) -> T,
 ) -> io::Result<T> {
     let rows = OptimisticRows::new(engine, tablet);
-    match Some(read(&rows)).filter(|_| !rows.is_aborted()) {
-        Some(found) => Ok(found),
-        None => Ok(read(&FrozenRows::new(engine, tablet)?)),
+    let found = read(&rows);
+    if !rows.is_aborted() {
+        return Ok(found);
     }
+    drop(found);
+    Ok(read(&FrozenRows::new(engine, tablet)?))
 }
 
 /// A snapshot of the read's moment, except for the kinds that were still buffered.

@@ -55,8 +55,8 @@ pub(crate) fn hset(txn: &mut Txn<'_>, args: &[Bytes], name: &str) -> CommandResu
     let mut key = load_to_write(txn, &args[1])?;
     txn.claim(&mut key, Type::Hash);
     let mut created = 0;
-    for pair in args[2..].chunks_exact(2) {
-        created += i64::from(txn.set_field(&mut key, &pair[0], pair[1].clone())?);
+    for [field, value] in args[2..].as_chunks().0 {
+        created += i64::from(txn.set_field(&mut key, field, value.clone())?);
     }
     txn.save(key);
     Ok(if name == "hmset" { Reply::Ok } else { Reply::Int(created) })

@@ -7,7 +7,7 @@ use super::network::{Path, Traffic};
 use super::world::World;
 use crate::policy::{Guard, Policy, next_version};
 use flotilla_topology::api::Home;
-use rand::Rng;
+use rand::RngExt;
 
 /// The time in which a new policy comes into force without faults.
 pub(super) const SETTLE_MS: u64 = 6_500;

@@ -1,7 +1,7 @@
 //! Virtual time, and the paths between sites. A site is a cluster or a witness.
 
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which connections a fault affects.

@@ -16,7 +16,7 @@ use flotilla_base::flaws::{self, Flaw};
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::GroupId;
 use flotilla_topology::stamp::Hlc;
-use rand::Rng;
+use rand::RngExt;
 use std::rc::Rc;
 
 /// The interval between two shipments of a group, and between two writes to it.

@@ -15,7 +15,7 @@ use flotilla_protocol::resp::Reply;
 use flotilla_topology::ids::ReplicaId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;

@@ -164,11 +164,13 @@ impl Sketch {
 
     /// All octets, each with its first register in the lowest bits.
     pub(super) fn octets(&self) -> impl Iterator<Item = u64> {
-        self.0[HEADER_BYTES..].chunks_exact(REGISTER_BITS).map(little_endian)
+        let (stored, _) = self.0[HEADER_BYTES..].as_chunks::<REGISTER_BITS>();
+        stored.iter().map(|bytes| little_endian(bytes))
     }
 
     pub(super) fn raise_octets(&mut self, octets: impl Iterator<Item = u64>) {
-        for (bytes, theirs) in self.0[HEADER_BYTES..].chunks_exact_mut(REGISTER_BITS).zip(octets) {
+        let (stored, _) = self.0[HEADER_BYTES..].as_chunks_mut::<REGISTER_BITS>();
+        for (bytes, theirs) in stored.iter_mut().zip(octets) {
             let ours = little_endian(bytes);
             let raised = if ours == 0 || theirs == 0 || ours == theirs {
                 ours | theirs
@@ -240,10 +242,9 @@ fn tau(mut x: f64) -> f64 {
 fn murmur64a(bytes: &[u8]) -> u64 {
     const M: u64 = 0xC6A4_A793_5BD1_E995;
     let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(M);
-    let words = bytes.chunks_exact(8);
-    let rest = words.remainder();
+    let (words, rest) = bytes.as_chunks();
     for word in words {
-        let word = u64::from_le_bytes(word.try_into().unwrap_or_default()).wrapping_mul(M);
+        let word = u64::from_le_bytes(*word).wrapping_mul(M);
         hash = (hash ^ (word ^ word >> 47).wrapping_mul(M)).wrapping_mul(M);
     }
     if !rest.is_empty() {

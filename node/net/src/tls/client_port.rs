@@ -96,7 +96,7 @@ impl ClientTls {
         let certificates = chain(&pems[0], &name(&files.cert))?;
         let key = private_key(&pems[1], &name(&files.key))?;
         check_dates(&certificates[0]).map_err(unusable)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(super::crypto_provider());
         let verifier = match &files.ca {
             None => WebPkiClientVerifier::no_client_auth(),
             Some(ca) => {

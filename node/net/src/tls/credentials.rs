@@ -33,7 +33,7 @@ impl Credentials {
         let (roots, chain) = (authorities(ca.0, ca.1)?, chain(cert.0, cert.1)?);
         let key = private_key(key.0, key.1)?;
         let identity = Tls::peer_identity(&chain)?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(super::crypto_provider());
         // No peer would trust a certificate that this process's own authorities reject.
         let servers = LinkedToAuthority { roots: roots.clone(), provider: provider.clone() };
         servers

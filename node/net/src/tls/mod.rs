@@ -47,6 +47,13 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 /// The protocol that links speak over QUIC.
 pub const LINK_ALPN: &[u8] = b"flotilla-link/1";
 
+/// The cryptography of all TLS and QUIC connections.
+#[doc(hidden)]
+#[allow(deprecated, reason = "ring has no post-quantum key exchange; the manual says so")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
 /// Largest PEM file that is read: far above any real chain, yet harmless to load.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 

@@ -265,7 +265,7 @@ async fn child_that_writes_until_it_is_killed() {
     let Ok(dir) = std::env::var(CHILD_DIR) else { return };
     let store = LogStore::open(Path::new(&dir), &small()).unwrap();
     let log = store.group(GROUP).unwrap();
-    for index in log.state().last.index + 1.. {
+    for index in log.state().last.index + 1..u64::MAX {
         let report = move || println!("flushed {index}");
         log.append(vec![record(1, index)], Box::new(report)).await;
         if index % 50 == 0 {

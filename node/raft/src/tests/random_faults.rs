@@ -4,7 +4,7 @@ use super::harness::{Cluster, id, payload};
 use crate::types::{Completion, Outcome, Verdict};
 use flotilla_topology::ids::ReplicaId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 

@@ -10,8 +10,10 @@ use flotilla_protocol::resp::Reply;
 pub(in crate::server) fn is_set_by(command: &Command) -> bool {
     super::display_name(command) == "config|set"
         && command.args[2..]
-            .chunks_exact(2)
-            .any(|pair| pair[0].eq_ignore_ascii_case(b"requirepass"))
+            .as_chunks()
+            .0
+            .iter()
+            .any(|[name, _]| name.eq_ignore_ascii_case(b"requirepass"))
 }
 
 pub(in crate::server) async fn set(session: &Session, command: &Command) -> Reply {

@@ -5,7 +5,7 @@ use crate::journal::{Entry, Journal, State};
 use crate::new_file::NewFile;
 use crate::record::{Record, samples, text};
 use flotilla_base::time::format_time;
-use rand::prelude::{Rng, SeedableRng, StdRng};
+use rand::prelude::{RngExt, SeedableRng, StdRng};
 use serde_json::{Value, json};
 use std::fs;
 

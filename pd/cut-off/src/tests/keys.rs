@@ -13,7 +13,7 @@ use flotilla_model::entry::RowOp;
 use flotilla_model::full_state::{Resume, Units};
 use flotilla_protocol::resp::Reply;
 use flotilla_topology::slot::SlotRange;
-use rand::prelude::{IndexedRandom, Rng, SeedableRng, StdRng};
+use rand::prelude::{IndexedRandom, RngExt, SeedableRng, StdRng};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 

@@ -9,7 +9,7 @@ use flotilla_group::inspect::digest::DigestSample;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use world::{KEYS, ModelBug, SLOTS, World};

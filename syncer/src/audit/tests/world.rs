@@ -9,7 +9,7 @@ use flotilla_group::inspect::digest::look::{Cell, Cells};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -3,7 +3,7 @@ use bytes::Bytes;
 use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn id(index: u64) -> LogId {
     LogId { term: u64::from(index > 0), index }

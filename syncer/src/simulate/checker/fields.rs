@@ -86,8 +86,8 @@ fn persist(w: &mut Writer<'_>, name: &[u8]) -> i64 {
 
 fn set(mut w: Writer<'_>, pairs: &[&[u8]], time: Option<u64>, keeps: bool) -> Evaluation {
     let (creates, past) = (!w.exists(), time.is_some_and(|ms| ms <= w.place.now));
-    for pair in pairs.chunks_exact(2) {
-        let (name, value) = (pair[0], pair[1].to_vec());
+    for &[name, value] in pairs.as_chunks().0 {
+        let value = value.to_vec();
         if !past {
             w.claim(Kind::Hash, creates);
             match keeps {

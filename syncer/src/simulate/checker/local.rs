@@ -94,7 +94,7 @@ pub fn execute(before: &Key, words: &[&[u8]], place: ExecContext<'_>) -> Evaluat
         ("GETEX", 4) if words[2] == b"PXAT" => get_and_expire(writer, number(3)),
         ("DEL", 2) => delete(writer),
         ("HSET", 4..) if words.len().is_multiple_of(2) => {
-            let pairs = words[2..].chunks_exact(2).map(|pair| (pair[0], pair[1]));
+            let pairs = words[2..].as_chunks().0.iter().map(|&[field, value]| (field, value));
             put(writer, Kind::Hash, pairs)
         }
         ("SADD", 3..) => {

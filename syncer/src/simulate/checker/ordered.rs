@@ -23,7 +23,7 @@ pub fn execute(writer: Writer<'_>, name: &str, words: &[&[u8]]) -> Evaluation {
         ("ZADD", 4..) if words.len().is_multiple_of(2) => {
             let scores: Vec<Text> =
                 (2..words.len()).step_by(2).map(|at| score(number(at))).collect();
-            let members = words[2..].chunks_exact(2).map(|pair| pair[1]);
+            let members = words[2..].as_chunks().0.iter().map(|&[_, member]| member);
             put(writer, Kind::Scores, members.zip(scores.iter().map(|score| &score[..])))
         }
         ("ZREM", 3..) => remove(writer, Kind::Scores, &words[2..]),

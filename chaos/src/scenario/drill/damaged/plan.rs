@@ -27,7 +27,7 @@ use Step::{AwaitWrites, FollowCrisis, FollowProblems, Inject, Kill, MustRun, Rep
 use Step::{Restore, Snapshot, Start, TestFailover, WaitMs};
 use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const NAMESPACES: [Name; 3] = [AUTOMATIC, MANUAL, HOMELESS];
 

@@ -9,7 +9,7 @@ use crate::scenario::drill::step::{Damage, Step};
 use crate::scenario::drill::{repairs, splits, tools};
 use Step::{Advise, Collect, Kill, Run, SetClock, Start, WaitMs, Wipe};
 use flotilla_topology::ids::Role;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 

@@ -8,7 +8,7 @@ use crate::scenario::drill::plan::{AWAIT_HEALTHY, DrillPlan, pick};
 use crate::scenario::drill::step::{RepairStep, Step};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::ops::RangeInclusive;
 
 const LENGTHS: RangeInclusive<usize> = 3..=5;

@@ -19,7 +19,7 @@ use RepairStep::{AwaitHome, CheckTakeover, CreateGroups, DamageTable, DetectDama
 use RepairStep::{ExcuseWrites, FollowRemedies, LoseNode, RecreateEmpty};
 use RepairStep::{RepairNode, StopApproved};
 use Step::{AwaitWrites, Freeze, Kill, MustRun, Repairs, Start, WaitMs};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 /// Long enough for a takeover or a return that must not happen to begin.

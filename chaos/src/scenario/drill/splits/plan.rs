@@ -10,7 +10,7 @@ use crate::scenario::drill::step::{SplitRun, Step};
 use Step::{Cut, CutOneWay, Kill, KillProcess, MustRun, Restore, Run, Snapshot, Start, WaitMs};
 use flotilla_topology::ids::Role;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Home {

@@ -27,7 +27,7 @@ use crate::scenario::drill::names::EAST;
 use crate::scenario::drill::plan::{DrillPlan, pick};
 use crate::scenario::drill::step::{Case, Step};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// From seed 1. Their number is odd, so each gets odd and even seeds.
 const CASES: [Case; 9] = [

@@ -5,7 +5,7 @@ use super::{Cluster, KEYS_PER_CALL, files, flip, missing, try_missing, try_write
 use crate::harness::{busy, eventually, light};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 /// A directory and a part of a file name. Rounds take them in turn.
 const TARGETS: [(&str, &str); 16] = [

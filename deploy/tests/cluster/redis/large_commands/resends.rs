@@ -30,7 +30,8 @@ fn resend(addresses: &[&str], line: &str) -> Option<String> {
     last.send_line(line);
     let earlier = clients.iter_mut().map(Connection::next_line);
     let answered = earlier.filter(|reply| !reply.starts_with("-UNKNOWN")).count();
-    Some(last.next_line()).filter(|_| answered == 0)
+    let reply = last.next_line();
+    (answered == 0).then_some(reply)
 }
 
 /// Trims half of a sorted set, which a second run would empty.

@@ -176,8 +176,8 @@ fn hsetex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         }
         expiry => {
             txn.claim(&mut key, Type::Hash);
-            for pair in options.fields.chunks_exact(2) {
-                txn.set_field_with(&mut key, &pair[0], pair[1].clone(), expiry)?;
+            for [field, value] in options.fields.as_chunks().0 {
+                txn.set_field_with(&mut key, field, value.clone(), expiry)?;
             }
             txn.save(key);
         }

@@ -149,9 +149,9 @@ fn read_parameters(words: &mut Words<'_>, all: &mut BTreeMap<Bytes, Bytes>) -> R
     if !given.len().is_multiple_of(2) {
         return Err(error("PARAMS needs pairs of a name and a value"));
     }
-    for pair in given.chunks_exact(2) {
-        if all.insert(pair[0].clone(), pair[1].clone()).is_some() {
-            return Err(error(format!("duplicate parameter {}", quoted(&pair[0]))));
+    for [name, value] in given.as_chunks().0 {
+        if all.insert(name.clone(), value.clone()).is_some() {
+            return Err(error(format!("duplicate parameter {}", quoted(name))));
         }
     }
     Ok(())

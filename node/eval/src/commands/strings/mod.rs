@@ -93,9 +93,9 @@ pub(crate) fn mset(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Stop::arity("mset"));
     }
-    for pair in args[1..].chunks_exact(2) {
-        let mut key = txn.load(&pair[0])?;
-        replace(txn, &mut key, &pair[1]);
+    for [name, value] in args[1..].as_chunks().0 {
+        let mut key = txn.load(name)?;
+        replace(txn, &mut key, value);
         txn.save(key);
     }
     Ok(Reply::Ok)
@@ -173,8 +173,8 @@ pub(crate) fn msetnx(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
     if args.len().is_multiple_of(2) {
         return Err(Stop::arity("msetnx"));
     }
-    for pair in args[1..].chunks_exact(2) {
-        if txn.load(&pair[0])?.ty.is_some() {
+    for [name, _] in args[1..].as_chunks().0 {
+        if txn.load(name)?.ty.is_some() {
             return Ok(Reply::Int(0));
         }
     }

@@ -207,13 +207,13 @@ pub(crate) fn msetex(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
             }
         }
     }
-    for pair in pairs.chunks_exact(2) {
-        let mut key = txn.load(&pair[0])?;
+    for [name, value] in pairs.as_chunks().0 {
+        let mut key = txn.load(name)?;
         if options.deadline == Deadline::Keep {
-            replace_keeping_expiry(txn, &mut key, &pair[1]);
+            replace_keeping_expiry(txn, &mut key, value);
             txn.save(key);
         } else {
-            set_with_expiry(txn, key, &pair[1], end);
+            set_with_expiry(txn, key, value, end);
         }
     }
     Ok(Reply::Int(1))

@@ -110,7 +110,7 @@ pub(crate) fn zadd(txn: &mut Txn<'_>, args: &[Bytes]) -> CommandResult {
         return Err(Stop::syntax());
     }
     options.check(pairs.len() / 2)?;
-    let pairs = pairs.chunks_exact(2).map(|pair| Ok((score(&pair[0])?, &pair[1])));
+    let pairs = pairs.as_chunks().0.iter().map(|[text, member]| Ok((score(text)?, member)));
     let pairs = pairs.collect::<Result<Vec<_>, Stop>>()?;
     write(txn, &args[1], options, &pairs)
 }

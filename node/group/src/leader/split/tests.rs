@@ -25,7 +25,7 @@ use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::policy::{DiskLevel, Expiration};
 use flotilla_topology::slot::{Slot, SlotRange};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot::error::TryRecvError;

@@ -7,7 +7,7 @@ use crate::log::tests::{signal, small};
 use crate::log::{Log, Record, RecordKind};
 use flotilla_topology::ids::LogId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::PathBuf;
 use tempfile::TempDir;
 

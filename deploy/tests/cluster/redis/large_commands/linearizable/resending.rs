@@ -9,7 +9,7 @@ use crate::harness::{Demo, Load, Rounds, TIMEOUT, show};
 use flotilla_chaos::history::{Answer, Op};
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;

@@ -4,7 +4,7 @@ use crate::harness::{Load, Redis};
 use flotilla_chaos::resp::Value;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::Duration;
 
 /// The pause after each command, which leaves the cores to the servers and the exporters.

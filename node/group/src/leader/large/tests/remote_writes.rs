@@ -8,7 +8,7 @@ use flotilla_model::entry::RowOp;
 use flotilla_model::staged::{WriteId, decode_piece};
 use flotilla_topology::ids::ClusterId;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::oneshot;
 
