@@ -125,7 +125,9 @@ export function matrix(overview) {
 /** @param {Overview} overview */
 export function diagram(overview) {
   const [all, voters] = [regions(overview), witnesses(overview)];
-  let [content, hint] = [/** @type {HTMLElement[]} */ ([]), "State and lag of each link"];
+  /** @type {HTMLElement[]} */
+  let content;
+  let hint = "State and lag of each link";
   if (all.length === 1) {
     const parts = datacenters(overview.clusters[0]).map((it) => box(it));
     hint = parts.length > 0 ? "One cluster, with Raft across its datacenters" : "One cluster";
