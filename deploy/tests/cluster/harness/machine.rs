@@ -5,9 +5,9 @@
 //! Each pair of cores runs one busy test and two light ones. A third light test borrows the busy
 //! slot while no busy test waits. `FLOTILLA_TEST_SLOTS=BUSY,LIGHT` sets other numbers.
 
-use flotilla_chaos::process::HeldPort;
 use parking_lot::{Condvar, Mutex};
 use std::cell::Cell;
+use std::collections::HashSet;
 use std::io::Write;
 use std::ops::Range;
 use std::sync::LazyLock;
@@ -151,15 +151,37 @@ impl Drop for Reservation {
 /// a server that another test has stopped and will start again.
 pub fn free_ports(count: u16) -> u16 {
     static NEXT: LazyLock<Mutex<u16>> = LazyLock::new(|| Mutex::new(rand::random_range(PORTS)));
-    let mut next = NEXT.lock();
+    let (mut next, used) = (NEXT.lock(), used_ports());
     for _ in PORTS.step_by(count.into()) {
         let first = if *next + count > PORTS.end { PORTS.start } else { *next };
         *next = first + count;
-        if (first..*next).all(|port| HeldPort::wanted(port).is_ok()) {
+        if (first..*next).all(|port| !used.contains(&port)) {
             return first;
         }
     }
     panic!("no {count} consecutive ports in {PORTS:?} are free");
+}
+
+/// The local ports of all sockets. Binding a port to try it would not do: a child that another test
+/// spawns at that moment holds a copy of the socket until it has called `exec`.
+fn used_ports() -> HashSet<u16> {
+    let tables = ["tcp", "tcp6", "udp", "udp6"].map(|it| format!("/proc/net/{it}"));
+    // A kernel without IPv6 lacks two of them.
+    let tables = tables.map(|path| std::fs::read_to_string(path).unwrap_or_default());
+    let port = |socket: &str| {
+        let (_, port) = socket.split_whitespace().nth(1)?.split_once(':')?;
+        u16::from_str_radix(port, 16).ok()
+    };
+    tables.iter().flat_map(|table| table.lines().filter_map(port)).collect()
+}
+
+#[test]
+fn the_ports_of_tcp_and_udp_sockets_are_in_use() {
+    let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    for address in [tcp.local_addr(), udp.local_addr()] {
+        assert!(used_ports().contains(&address.unwrap().port()));
+    }
 }
 
 #[test]
