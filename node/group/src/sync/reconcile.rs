@@ -229,6 +229,16 @@ pub(crate) fn defer_watermarks(view: &mut View<'_>, sync: &OpenFullSync) -> io::
     Ok(())
 }
 
+/// The clusters whose watermarks wait for this group's fence.
+pub(crate) fn deferred_clusters(view: &View<'_>) -> io::Result<BTreeSet<ClusterId>> {
+    let mut clusters = BTreeSet::new();
+    for row in view.scan(keys::all_deferred_watermarks(), false) {
+        let sync = OpenFullSync::decode(&row?.1).map_err(io::Error::other)?;
+        clusters.extend(sync.cut.heard.iter().map(|heard| heard.origin.cluster));
+    }
+    Ok(clusters)
+}
+
 /// Raises the watermarks of fenced clusters to those of a merged snapshot.
 fn adopt_watermarks(
     view: &mut View<'_>,

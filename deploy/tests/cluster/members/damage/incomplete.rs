@@ -516,11 +516,14 @@ fn a_failback_saves_the_keys_that_both_others_have_lost() {
 fn a_failback_saves_the_writes_that_no_peer_could_refill() {
     let _machine = light();
     let (demo, _west) = refilled_by_a_lagging_peer(Some(&[]));
+    let lost = missing(&mut demo.redis("west", 0), LATER_KEYS).len();
     demo.does(&["failover", "--to", "north", "--force"]);
     demo.ctl(&["heal"]);
     let failback = fail_back(&demo, "east");
     assert!(failback.status.success(), "{}", output_text(&failback));
-    demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    let applied = demo.does(&["cut-off", "apply", demo.file("cut-off.jsonl").to_str().unwrap()]);
+    let expected = format!("keys: {lost} applied, 0 already applied, 0 skipped");
+    assert!(applied.contains(&expected), "{applied}{}", output_text(&failback));
     for region in ["east", "west", "north"] {
         has_keys(&demo, region, 0, 0..LATER_KEYS.end);
     }

@@ -629,6 +629,33 @@ fn a_lagging_group_does_not_vouch_for_the_holes_of_the_watermark_that_it_takes_o
 }
 
 #[test]
+fn an_entry_waits_for_the_fence_although_the_source_has_reported_more_than_it_has() {
+    let mut solo = having([1200, 1500]);
+    full_sync(&mut solo, between_peers(3, 1600), |_| ());
+    // Cluster 3 has since lost the end of its log, and has fenced cluster 2 first.
+    let (fenced, holes) = (vec![(ClusterId(2), HOME.incarnation)], Some(vec![HOLE]));
+    full_sync(&mut solo, SyncSnapshotMeta { fenced, holes, ..between_peers(3, 1500) }, |_| ());
+    solo.set_peers(2, &[3], &[2]);
+    assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
+}
+
+#[test]
+fn a_refill_that_ends_because_a_peer_is_cut_off_does_not_vouch_for_that_peer() {
+    let mut solo = having([1500, 1500]);
+    solo.assign(1, 3);
+    lose(&mut solo, &[HOLE]);
+    let mut home = HomeRow::new(statement(3), HOME.incarnation);
+    (home.discarded_ms, home.cut_off) = (1, [(ClusterId(2), 2000)].into());
+    let (fenced, home) = (vec![(ClusterId(2), HOME.incarnation)], Some(Box::new(home)));
+    let cut = SyncSnapshotMeta { fenced, home, ..between_peers(3, 1200) };
+    // Any set in which cluster 2 is live removes its fence from an open full sync.
+    full_sync(&mut solo, cut, |solo| solo.set_peers(2, &[2, 3], &[]));
+    solo.set_peers(3, &[2, 3], &[]);
+    assert!(!is_incomplete(&solo));
+    assert_eq!(skips(&solo, [1200, 1201, 1500]), [false, true, true]);
+}
+
+#[test]
 fn a_lagging_group_does_not_vouch_for_what_its_source_has_written_to_its_holes() {
     for (fenced, expected) in [(&[3][..], [false, true, true]), (&[], [false; 3])] {
         let mut solo = having([1200, 1500]);

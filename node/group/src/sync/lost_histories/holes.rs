@@ -54,7 +54,12 @@ pub(super) fn entries(
     merged: Merged<'_>,
 ) -> Vec<LostHistory> {
     let (cut, heard, mut all) = (merged.cut, SourceWatermark::of(merged.cursors), Vec::new());
-    if set.fenced.is_empty() && cut.fenced.is_empty() {
+    // A refill stops waiting for a cluster that the source has cut off, even before its fence.
+    let cut_off = cut.home.iter().flat_map(|row| row.cut_off.keys());
+    let mut fenced = set.fenced.clone();
+    fenced.extend(cut.fenced.iter().map(|(cluster, _)| cluster));
+    fenced.extend(cut_off.filter(|it| set.live.contains(it)));
+    if fenced.is_empty() {
         return all;
     }
     let side = |cluster, holes: &[SlotRange], heard| {
@@ -75,10 +80,8 @@ pub(super) fn entries(
     for (copy, other) in [(&ours, &theirs), (&theirs, &ours)] {
         for ahead in copy.heard.iter().filter(|it| it.origin.cluster != ours.cluster) {
             let cluster = ahead.origin.cluster;
-            let is_fenced =
-                set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster);
             let gap = through(ahead.closed.hlc);
-            if is_fenced {
+            if fenced.contains(&cluster) {
                 add(cluster, &copy.holes_ahead(ahead, other), gap);
             } else if cluster != theirs.cluster && !set.live.contains(&cluster) {
                 add(cluster, &copy.holes_ahead_of_removed(ahead, other), gap);

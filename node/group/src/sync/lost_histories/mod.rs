@@ -22,6 +22,8 @@
 //! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
 //!    that any cluster has written there.
 //! 8. It also adds one for the source's holes if the group has lost its own writes there.
+//! 9. An entry stays while only a peer has fenced its cluster, whatever the peers have reported: a
+//!    peer may have lost the end of its log since.
 //!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
@@ -36,6 +38,7 @@ use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, Moment};
 use crate::sync::incomplete::Mark;
 use crate::sync::live_set::{self, LiveSet};
+use crate::sync::reconcile;
 use crate::sync::rollback_detection::Gap;
 use crate::sync::rollback_detection::record::Record;
 use bytes::Bytes;
@@ -301,6 +304,11 @@ impl Peers {
         !self.reports.peers_have(writer, end) || (self.is_any_away && !is_own)
     }
 
+    /// Whether the group's own watermark has passed this entry.
+    fn has_passed(&self, lost: &LostHistory) -> bool {
+        self.reports.heard.get(&lost.cluster).is_some_and(|heard| heard.hlc >= lost.gap.before)
+    }
+
     fn is_peer(&self, cluster: ClusterId) -> bool {
         self.reports.told.contains_key(&cluster)
     }
@@ -327,7 +335,11 @@ pub(crate) fn follow(
             row.merge(context, moment.now, &new, merged);
         }
         let peers = Peers::new(context, &set, &cursors);
-        row.all.retain(|lost| peers.may_have(lost, row.merged_at));
+        let deferred = reconcile::deferred_clusters(view)?;
+        row.all.retain(|lost| {
+            peers.may_have(lost, row.merged_at)
+                || (deferred.contains(&lost.cluster) && !peers.has_passed(lost))
+        });
         if merged.is_none() && row.all.iter().any(|lost| peers.is_peer(lost.cluster)) {
             row.merged_at = moment.now;
         }
