@@ -367,7 +367,7 @@ impl Leader {
                         Some(known) if known.version >= set.version => known,
                         known => {
                             let set = set.after(known, &cursor::read_view(&view)?);
-                            incomplete::note_fences(&mut view, moment, &set)?;
+                            incomplete::stop_waiting_for(&mut view, moment, &set.fenced)?;
                             view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
                             set
                         }

@@ -302,6 +302,11 @@ fn settle_inheriting(
             local.trusted_at = moment.now;
         }
     }
+    if sender.is_some() {
+        let is_new = |it: &ClusterId| known.iter().all(|known| !known.cut_off.contains_key(it));
+        let inherited = row.cut_off.keys().copied().filter(is_new).collect();
+        incomplete::stop_waiting_for(view, moment, &inherited)?;
+    }
     let before = known.as_ref().map(|known| known.statement.home);
     debug_assert!(before <= Some(row.statement.home), "rule 1: assignments only grow");
     if row.is_open(own.incarnation) {

@@ -45,6 +45,7 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
+use std::collections::BTreeSet;
 use std::io;
 
 /// The slots of both lists, as sorted ranges that do not touch.
@@ -208,12 +209,16 @@ fn inherit(
     Ok(())
 }
 
-/// Starts the refill again if a peer is fenced before it has sent its part. The next full syncs
-/// record which of its writes the other peers lack (see `lost_histories`).
-pub(crate) fn note_fences(view: &mut View<'_>, moment: Moment, next: &LiveSet) -> io::Result<()> {
+/// Starts the refill again if a peer is fenced or cut off before it has sent its part. The next
+/// full syncs record which of its writes the other peers lack (see `lost_histories`).
+pub(crate) fn stop_waiting_for(
+    view: &mut View<'_>,
+    moment: Moment,
+    peers: &BTreeSet<ClusterId>,
+) -> io::Result<()> {
     let Some(mark) = Mark::read(view)? else { return Ok(()) };
     let live = LiveSet::read(view)?.unwrap_or_default().live;
-    if live.intersection(&next.fenced).any(|peer| !mark.is_refilled_by(*peer))
+    if live.intersection(peers).any(|peer| !mark.is_refilled_by(*peer))
         && !mark.holes.is_empty()
         && moment.level.has(Feature::RefillTombstones)
     {

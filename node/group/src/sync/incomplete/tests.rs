@@ -639,20 +639,33 @@ fn an_entry_waits_for_the_fence_although_the_source_has_reported_more_than_it_ha
     assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
 }
 
-#[test]
-fn a_refill_that_ends_because_a_peer_is_cut_off_does_not_vouch_for_that_peer() {
-    let mut solo = having([1500, 1500]);
-    solo.assign(1, 3);
-    lose(&mut solo, &[HOLE]);
+/// The snapshot of cluster 3, the home, after it has fenced and cut off cluster 2.
+fn after_failover() -> SyncSnapshotMeta {
     let mut home = HomeRow::new(statement(3), HOME.incarnation);
     (home.discarded_ms, home.cut_off) = (1, [(ClusterId(2), 2000)].into());
     let (fenced, home) = (vec![(ClusterId(2), HOME.incarnation)], Some(Box::new(home)));
-    let cut = SyncSnapshotMeta { fenced, home, ..between_peers(3, 1200) };
-    // Any set in which cluster 2 is live removes its fence from an open full sync.
-    full_sync(&mut solo, cut, |solo| solo.set_peers(2, &[2, 3], &[]));
-    solo.set_peers(3, &[2, 3], &[]);
-    assert!(!is_incomplete(&solo));
-    assert_eq!(skips(&solo, [1200, 1201, 1500]), [false, true, true]);
+    SyncSnapshotMeta { fenced, home, ..between_peers(3, 1200) }
+}
+
+#[test]
+fn a_refill_that_ends_because_a_peer_is_cut_off_does_not_vouch_for_that_peer() {
+    let during_full_sync: [fn(&mut Solo); 3] = [
+        |solo| notify(solo, Notice::Assignment(statement(3))),
+        // This removes the fence from the open full sync.
+        |solo| solo.set_peers(2, &[2, 3], &[]),
+        // An older snapshot replaces it.
+        |solo| full_sync(solo, between_peers(3, 1200), |_| ()),
+    ];
+    for (case, meanwhile) in during_full_sync.into_iter().enumerate() {
+        let mut solo = having([1500, 1500]);
+        solo.assign(1, 3);
+        lose(&mut solo, &[HOLE]);
+        full_sync(&mut solo, between_peers(3, 1200), |_| ());
+        full_sync(&mut solo, after_failover(), meanwhile);
+        solo.set_peers(3, &[3], &[2]);
+        assert!(!is_incomplete(&solo), "{case}");
+        assert_eq!(skips(&solo, [1200, 1201, 1500]), [false, true, true], "{case}");
+    }
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::{LostHistory, Merged, after};
 use crate::context::GroupContext;
 use crate::sync::cursor;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::home::HomeRow;
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::Gap;
 use flotilla_topology::ids::ClusterId;
@@ -49,13 +50,13 @@ impl Side<'_> {
 pub(super) fn entries(
     context: &GroupContext,
     now: Hlc,
-    set: &LiveSet,
+    (set, home): (&LiveSet, Option<&HomeRow>),
     cold_starts: &[Gap],
     merged: Merged<'_>,
 ) -> Vec<LostHistory> {
     let (cut, heard, mut all) = (merged.cut, SourceWatermark::of(merged.cursors), Vec::new());
-    // A refill stops waiting for a cluster that the source has cut off, even before its fence.
-    let cut_off = cut.home.iter().flat_map(|row| row.cut_off.keys());
+    // A refill stops waiting for a cluster that is cut off, even before its fence.
+    let cut_off = home.into_iter().flat_map(|row| row.cut_off.keys());
     let mut fenced = set.fenced.clone();
     fenced.extend(cut.fenced.iter().map(|(cluster, _)| cluster));
     fenced.extend(cut_off.filter(|it| set.live.contains(it)));

@@ -331,7 +331,9 @@ pub(crate) fn follow(
         }
         let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
         if let Some(merged) = merged {
-            let new = holes::entries(context, moment.now, &set, &cold_starts, merged);
+            let home = HomeRow::read(view)?;
+            let new =
+                holes::entries(context, moment.now, (&set, home.as_ref()), &cold_starts, merged);
             row.merge(context, moment.now, &new, merged);
         }
         let peers = Peers::new(context, &set, &cursors);
