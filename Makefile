@@ -86,11 +86,13 @@ rocksdb-prebuilt rocksdb-source: rocksdb-%: setup
 
 build: rocksdb-source sources ## makes the optimised build; the last line is the path of the binary
 	cargo build $(RELEASE) --workspace
+	@.ci/libraries '$(dir $(BINARY))'
 	@echo $(BINARY)
 
 # Naming a test makes Cargo choose the features of `make test`, which then reuses this build.
 build-checked: rocksdb-$(ROCKSDB) sources ## makes the checked build of the demo and the tests
 	cargo build $(CHECKED) --workspace --lib --bins --test project $(BUILD_ARGS)
+	@.ci/libraries '$(dir $(CHECKED_BINARY))'
 	@echo $(CHECKED_BINARY)
 
 build-measure: rocksdb-$(ROCKSDB) sources ## makes the build of benchmarks and long scenarios
@@ -259,6 +261,6 @@ fmt: ## formats the code
 lint: setup-test check lint-sources ## checks formatting, and runs the linters and the type checkers
 
 lint-sources:
-	nice cargo fmt --all --check
+	MAKEFLAGS= nice cargo fmt --all --check
 	nice .ci/lint-scripts
 	nice .ci/lint-deploy
