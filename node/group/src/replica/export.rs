@@ -25,7 +25,7 @@ use crate::sync::home::{HomeRow, LocalRow};
 use crate::sync::incarnation::IncarnationState;
 use crate::sync::incomplete;
 use crate::sync::live_set::LiveSet;
-use crate::sync::lost_histories::{LOST, LostHistories};
+use crate::sync::lost_histories::{self, LOST, LostHistories};
 use crate::sync::receipts::history_at;
 use crate::sync::rollback_detection;
 use bytes::Bytes;
@@ -302,6 +302,7 @@ pub fn snapshot_meta(
     };
     rollback_detection::add_gaps(&view, &mut cut)?;
     incomplete::screen::add_doubtful_slots(&view, &mut cut)?;
+    lost_histories::add_accepted_loss(&view, &mut cut)?;
     LostHistories::read(&view)?.add_to(&mut cut);
     Ok(cut)
 }

@@ -13,7 +13,7 @@ use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import;
 use crate::sync::home::{self, Moment, Statement};
 use crate::sync::succession::{self, Predecessor, Succession};
-use crate::sync::{conflict_log, incomplete, live_set, receipts};
+use crate::sync::{conflict_log, incomplete, live_set, lost_histories, receipts};
 use bytes::Bytes;
 use flotilla_base::codec::Decoder;
 use flotilla_base::flaws::{self, Flaw};
@@ -215,6 +215,7 @@ fn finish_entry(
         batch,
         (cursor.as_ref(), &contents.effects),
     )?;
+    lost_histories::note_batch(&mut view, batch, cursor.as_ref(), &next)?;
     if first {
         import::abort_superseded(&mut view, source, batch.source_slots)?;
     }

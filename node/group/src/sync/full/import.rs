@@ -100,6 +100,7 @@ pub(crate) fn evaluate(
             end_full_sync(&mut view, row)?;
             let earlier = cursor::read_view(&view)?;
             let mark = incomplete::Mark::read(&view)?.unwrap_or_default();
+            let local = home::LocalRow::read(&view)?;
             reconcile::merged(&mut view, context.slots, &open.cut)?;
             if proposer.policy.allows(Feature::DeferredWatermarks) {
                 reconcile::defer_watermarks(&mut view, &open)?;
@@ -129,7 +130,7 @@ pub(crate) fn evaluate(
                 cut.home.as_deref(),
             )?;
             home::forget_accepted_loss(&mut view, context, &earlier)?;
-            let merged = Merged { cut, cursors: &earlier, mark: &mark };
+            let merged = Merged { cut, cursors: &earlier, mark: &mark, local: &local };
             lost_histories::follow(&mut view, context, moment, Some(merged))?;
             // The source's GC horizon now applies here too: its rows no longer show what it has
             // collected.

@@ -10,7 +10,7 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{LocalRow, Statement};
-use crate::sync::lost_histories::{LostHistories, LostHistory};
+use crate::sync::lost_histories::{LostHistories, LostHistory, add_accepted_loss};
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{self, Gap};
 use crate::testing::{GROUP, HOME, Solo, remote_batch};
@@ -22,6 +22,7 @@ use flotilla_model::full_state::{RangeRows, RowRange, encode_effect};
 use flotilla_model::view::Overlay;
 use flotilla_topology::api::Home;
 use flotilla_topology::ids::{GroupId, LogId, Origin, ReplicaId};
+use flotilla_topology::policy::FormatLevel;
 use flotilla_topology::slot::Slot;
 use flotilla_topology::stamp::Stamp;
 use std::collections::BTreeMap;
@@ -637,6 +638,150 @@ fn an_entry_waits_for_the_fence_although_the_source_has_reported_more_than_it_ha
     full_sync(&mut solo, SyncSnapshotMeta { fenced, holes, ..between_peers(3, 1500) }, |_| ());
     solo.set_peers(2, &[3], &[2]);
     assert_eq!(skips(&solo, [1200, 1201, 1500, 1501]), [false, true, true, false]);
+}
+
+/// The snapshot of cluster 2 at this time, with its last cold start at `started_ms`.
+fn of_writer(closed_ms: u64, started_ms: u64) -> SyncSnapshotMeta {
+    let mut cut = SyncSnapshotMeta { closed: sample::stamp(closed_ms, 2), ..lagging(2) };
+    cut.vector.extend((started_ms > 0).then(|| (ClusterId(2), sample::stamp(started_ms, 2))));
+    cut
+}
+
+/// The snapshot of cluster 3 after it has fenced cluster 2, which it has followed since `started_ms`.
+fn after_fence(heard_ms: u64, started_ms: u64) -> SyncSnapshotMeta {
+    let fenced = vec![(ClusterId(2), HOME.incarnation)];
+    let mut cut = SyncSnapshotMeta { fenced, ..between_peers(3, heard_ms) };
+    cut.histories[0].1 = Hlc::from_ms(started_ms);
+    cut
+}
+
+#[test]
+fn a_lagging_group_vouches_for_what_the_log_brings_before_its_fence() {
+    for (closed_ms, started_ms, expected) in [
+        (1400, 100, [false, false, true]),
+        (1500, 100, [false; 3]),
+        (1900, 100, [false; 3]),
+        // Cluster 2 was restored, or does not say.
+        (1900, 1800, [true; 3]),
+        (1900, 0, [true; 3]),
+    ] {
+        let mut solo = having([1200, 2000]);
+        let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..after_fence(1500, 100) };
+        full_sync(&mut solo, holed, |_| ());
+        ship(&mut solo, of_writer(closed_ms, started_ms), &written_by_2());
+        solo.set_peers(2, &[3], &[2]);
+        assert_eq!(skips(&solo, [1201, 1400, 1500]), expected, "{closed_ms} {started_ms}");
+    }
+}
+
+#[test]
+fn a_lagging_group_vouches_for_what_a_full_sync_brings_before_its_fence() {
+    let holed = |cut| SyncSnapshotMeta { holes: Some(vec![HOLE]), ..cut };
+    for (case, (cut, is_skipped)) in [
+        (of_writer(1500, 100), false),
+        (of_writer(1400, 100), true),
+        (of_writer(1900, 1800), true),
+        (holed(of_writer(1900, 100)), true),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let mut solo = having([1200, 2000]);
+        full_sync(&mut solo, holed(after_fence(1500, 100)), |_| ());
+        full_sync(&mut solo, cut, |_| ());
+        solo.set_peers(2, &[3], &[2]);
+        assert_eq!(skips(&solo, [1500]), [is_skipped], "{case}");
+    }
+}
+
+#[test]
+fn a_log_that_continues_inside_an_entry_leaves_it() {
+    let mut solo = having([1500, 1500]);
+    lose(&mut solo, &[HOLE]);
+    full_sync(&mut solo, after_fence(1200, 100), |_| ());
+    ship(&mut solo, of_writer(1900, 100), &written_by_2());
+    assert_eq!(skips(&solo, [1200, 1201, 1500]), [false, true, true]);
+}
+
+/// The same snapshot with an entry for the writes of cluster 2.
+fn skipping(mut cut: SyncSnapshotMeta, gap: Gap) -> SyncSnapshotMeta {
+    let lost = LostHistory { cluster: ClusterId(2), slots: HOLE, gap };
+    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut cut);
+    cut
+}
+
+#[test]
+fn a_refilled_group_vouches_for_what_its_peer_has_received_since() {
+    let caught_up = || after_fence(1900, 100);
+    let mut accepted = with_home(1);
+    lose(&mut accepted, &[HOLE]);
+    notify(&mut accepted, Notice::AcceptLoss);
+    let mut with_loss = caught_up();
+    add_accepted_loss(&View::new(&accepted.rows, &mut Overlay::new()), &mut with_loss).unwrap();
+    let mut rewound = caught_up();
+    rewound.heard[0].origin.incarnation.0 += 1;
+    rewound.histories[0].0.0 = rewound.heard[0].origin;
+    let slots = SlotRange { first: Slot(HOLE.first.0 + 1), ..SlotRange::ALL };
+    let (six, five) = (FormatLevel::CURRENT, FormatLevel::FIVE);
+    let cases = [
+        (caught_up(), six, false),
+        (skipping(caught_up(), gap(1700, 1800)), six, false),
+        // The peer may lack these writes too.
+        (skipping(caught_up(), gap(1200, 1600)), six, true),
+        (after_fence(1900, 1800), six, true),
+        (after_fence(1900, 0), six, true),
+        (SyncSnapshotMeta { slots, ..caught_up() }, six, true),
+        (with_loss, six, true),
+        (rewound, six, true),
+        (caught_up(), five, true),
+    ];
+    for (case, (cut, peer_level, is_skipped)) in cases.into_iter().enumerate() {
+        let mut solo = having([1500, 1500]);
+        lose(&mut solo, &[HOLE]);
+        solo.set_peers(2, &[3], &[2]);
+        full_sync(&mut solo, after_fence(1200, 100), |_| ());
+        let mut policy = solo.leader.policy;
+        policy.shipped_level = peer_level;
+        solo.leader.set_policy(policy);
+        full_sync(&mut solo, cut, |_| ());
+        assert_eq!(skips(&solo, [1201, 1500]), [is_skipped; 2], "{case}");
+    }
+}
+
+#[test]
+fn a_group_that_has_caught_up_takes_over_an_entry_only_if_it_may_lack_those_writes() {
+    fn set_local(solo: &mut Solo, local: LocalRow) {
+        solo.rows.insert(keys::single(keys::HOME_LOCAL), local.encode());
+    }
+    type Case = (u64, fn(&mut Solo), bool);
+    let cases: [Case; 5] = [
+        (100, |_| (), false),
+        (1800, |_| (), true),
+        (100, |solo| lose(solo, &[HOLE]), true),
+        (
+            100,
+            |solo| set_local(solo, LocalRow { has_accepted_loss: true, ..LocalRow::default() }),
+            true,
+        ),
+        (100, |solo| rewind_from(solo, &[3]), true),
+    ];
+    for (case, (started_ms, then, is_skipped)) in cases.into_iter().enumerate() {
+        let mut solo = having([1200, 1500]);
+        ship(&mut solo, of_writer(1900, started_ms), &written_by_2());
+        solo.set_peers(2, &[3], &[2]);
+        then(&mut solo);
+        full_sync(&mut solo, skipping(after_fence(1900, 100), gap(1200, 1501)), |_| ());
+        assert_eq!(skips(&solo, [1201, 1500]), [is_skipped; 2], "{case}");
+    }
+}
+
+#[test]
+fn a_rewinding_group_shortens_no_entry_by_the_rows_that_it_discards() {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    rewind_from(&mut solo, &[3]);
+    full_sync(&mut solo, skipping(after_fence(1500, 100), gap(1200, 1700)), |_| ());
+    assert_eq!(skips(&solo, [1201, 1500]), [true; 2]);
 }
 
 /// The snapshot of cluster 3, the home, after it has fenced and cut off cluster 2.

@@ -9,7 +9,8 @@
 //! 2. Its sync snapshots carry the list. A receiver keeps the entries as long, and while a cluster
 //!    is away.
 //! 3. Each full sync shortens the entries by what the two copies have of those histories. A copy has
-//!    nothing in its holes, and a watermark inside one of its own entries proves nothing.
+//!    nothing in its holes or during a rewind, and a watermark inside one of its own entries proves
+//!    nothing.
 //! 4. A rejoin drops no row whose timestamp lies in an entry of the snapshot.
 //! 5. Those rows must reach the peers, whose watermarks already pass them. So the full syncs compare
 //!    all rows, and the receiver of an entry collects nothing until its peers have its state.
@@ -25,17 +26,26 @@
 //! 9. An entry stays while only a peer has fenced its cluster, whatever the peers have reported: a
 //!    peer may have lost the end of its log since.
 //!
+//! A lagging copy may yet receive those writes, and delete them. A rejoin must not bring them back:
+//!
+//! 10. A cluster's log shortens the entries that begin at or after the group's watermark of it.
+//! 11. A full sync drops the entries of its source or of a fenced cluster that one of its copies
+//!     has passed without skipping them. A copy that has accepted a loss does not count.
+//!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
 
+mod caught_up;
 mod holes;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use caught_up::{add_accepted_loss, note_batch};
+
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
-use crate::sync::home::{HomeRow, Moment};
+use crate::sync::home::{HomeRow, LocalRow, Moment};
 use crate::sync::incomplete::Mark;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::reconcile;
@@ -88,6 +98,15 @@ pub(crate) struct Merged<'a> {
     /// The group's cursors and mark from before it.
     pub cursors: &'a Cursors,
     pub mark: &'a Mark,
+    /// The group's local row from before it.
+    pub local: &'a LocalRow,
+}
+
+impl<'a> Merged<'a> {
+    /// The slots in which the group's watermarks prove nothing. A rewind replaces all its rows.
+    fn lacking(self, own: &'a SlotRange) -> &'a [SlotRange] {
+        if self.local.rewinding { std::slice::from_ref(own) } else { &self.mark.holes }
+    }
 }
 
 impl LostHistories {
@@ -125,6 +144,24 @@ impl LostHistories {
     fn stored(view: &View<'_>) -> io::Result<LostHistories> {
         let known = view.get(&Self::ROW)?.map(|value| LostHistories::decode(&value)).transpose();
         Ok(known.map_err(io::Error::other)?.unwrap_or_default())
+    }
+
+    /// Stores the row in place of `stored`, if it differs.
+    fn replace(mut self, view: &mut View<'_>, group: GroupId, stored: &LostHistories) {
+        self.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
+        if self.all.len() > ENTRIES_MAX {
+            tracing::warn!(
+                %group, dropped = self.all.len() - ENTRIES_MAX,
+                "too many cold starts while a cluster is away: its rejoin may drop writes that \
+                 were lost in the oldest ones, so back that cluster up first"
+            );
+            self.all.truncate(ENTRIES_MAX);
+        }
+        match self.all.is_empty() && self.merged_at == Hlc::ZERO {
+            true if *stored != LostHistories::default() => view.delete(Self::ROW),
+            false if self != *stored => view.put(Self::ROW, self.encode(), Parts::NONE),
+            _ => {}
+        }
     }
 
     /// The entries of a group.
@@ -247,7 +284,7 @@ impl LostHistories {
             }
         }
         outdated.into_iter().for_each(|lost| self.add(lost));
-        let we_lack = (&merged.mark.holes[..], &our_entries[..]);
+        let we_lack = (merged.lacking(&context.slots), &our_entries[..]);
         let they_lack = (cut.holes.as_deref().unwrap_or_default(), &their_entries[..]);
         for (entries, copy, lacks) in
             [(&our_entries[..], context.slots, we_lack), (adopted, cut.slots, they_lack)]
@@ -334,7 +371,12 @@ pub(crate) fn follow(
             let home = HomeRow::read(view)?;
             let new =
                 holes::entries(context, moment.now, (&set, home.as_ref()), &cold_starts, merged);
+            let earlier = row.all.clone();
             row.merge(context, moment.now, &new, merged);
+            // A peer of an earlier level lists nothing that it skips.
+            if moment.allows(Feature::RefillTombstones) {
+                row.drop_passed(context, &set, &earlier, merged);
+            }
         }
         let peers = Peers::new(context, &set, &cursors);
         let deferred = reconcile::deferred_clusters(view)?;
@@ -345,27 +387,10 @@ pub(crate) fn follow(
         if merged.is_none() && row.all.iter().any(|lost| peers.is_peer(lost.cluster)) {
             row.merged_at = moment.now;
         }
-        row.all.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
-        if row.all.len() > ENTRIES_MAX {
-            let (group, dropped) = (context.group, row.all.len() - ENTRIES_MAX);
-            tracing::warn!(
-                %group, dropped,
-                "too many cold starts while a cluster is away: its rejoin may drop writes that \
-                 were lost in the oldest ones, so back that cluster up first"
-            );
-            row.all.truncate(ENTRIES_MAX);
-        }
         if !row.delays_collection(&peers.reports) {
             row.merged_at = Hlc::ZERO;
         }
-        if row.all.is_empty() && row.merged_at == Hlc::ZERO {
-            row = LostHistories::default();
-        }
     }
-    match row == stored {
-        true => {}
-        false if row == LostHistories::default() => view.delete(LostHistories::ROW),
-        false => view.put(LostHistories::ROW, row.encode(), Parts::NONE),
-    }
+    row.replace(view, context.group, &stored);
     Ok(())
 }

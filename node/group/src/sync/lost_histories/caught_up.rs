@@ -1,0 +1,156 @@
+//! Shortens the entries by what a lagging copy has since received from their cluster: rules 10 and 11.
+//!
+//! A watermark that passes an entry usually proves nothing, since the cluster may have lost those
+//! writes itself. It does if the cluster's last cold start, its history id, precedes them.
+
+use super::{LostHistories, LostHistory, Merged, after};
+use crate::context::GroupContext;
+use crate::messages::sync::RemoteBatch;
+use crate::sync::cursor::{self, Cursor};
+use crate::sync::full::import_request::{IntervalList, SourceWatermark, SyncSnapshotMeta};
+use crate::sync::home::LocalRow;
+use crate::sync::live_set::LiveSet;
+use crate::sync::receipts::history_at;
+use flotilla_model::view::View;
+use flotilla_topology::slot::SlotRange;
+use flotilla_topology::stamp::{Hlc, Stamp};
+use std::io;
+
+/// Whether a source with this history id has run without a break since `time`. Zero is no id.
+fn is_unbroken(history: Hlc, time: Hlc) -> bool {
+    history != Hlc::ZERO && history <= time
+}
+
+/// Rule 10, for a batch that moves a cursor from `old` to `new`.
+pub(crate) fn note_batch(
+    view: &mut View<'_>,
+    batch: &RemoteBatch,
+    old: Option<&Cursor>,
+    new: &Cursor,
+) -> io::Result<()> {
+    let Some(from) = old.map(|old| old.closed.hlc) else { return Ok(()) };
+    let (stored, to) = (LostHistories::stored(view)?, batch.closed.hlc);
+    if stored.all.is_empty() || !is_unbroken(history_at(new, batch.origin), from) {
+        return Ok(());
+    }
+    let mut row = LostHistories { all: Vec::new(), ..stored };
+    for &lost in &stored.all {
+        let is_reached =
+            lost.cluster == batch.origin.cluster && (from..to).contains(&lost.gap.after);
+        let Some(slots) = lost.slots.common(&batch.source_slots).filter(|_| is_reached) else {
+            row.all.push(lost);
+            continue;
+        };
+        row.all.extend(lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost }));
+        let mut rest = LostHistory { slots, ..lost };
+        rest.gap.after = to;
+        row.all.extend(rest.gap.contains(after(to)).then_some(rest));
+    }
+    row.replace(view, batch.target, &stored);
+    Ok(())
+}
+
+/// Tells the receiver of a snapshot that its watermarks pass rows which no entry lists.
+pub(crate) fn add_accepted_loss(view: &View<'_>, cut: &mut SyncSnapshotMeta) -> io::Result<()> {
+    if LocalRow::read(view)?.has_accepted_loss {
+        cut.add_interval(
+            IntervalList::AcceptedLoss,
+            [cut.slots.first.0.into(), cut.slots.last.0.into()],
+        );
+    }
+    Ok(())
+}
+
+/// One of the two copies of a full sync.
+struct Holder<'a> {
+    slots: SlotRange,
+    holes: &'a [SlotRange],
+    entries: &'a [LostHistory],
+    /// Its watermarks that count, each with its history id.
+    heard: Vec<(SourceWatermark, Hlc)>,
+}
+
+impl Holder<'_> {
+    /// The slots in which it has all writes of an entry. `known` are the watermarks of both copies.
+    fn has(&self, lost: &LostHistory, known: &[SourceWatermark]) -> Vec<SlotRange> {
+        let passing = self.heard.iter().filter(|(it, history)| {
+            // A rewind between two incarnations may have undone the writes.
+            let is_earlier = |earlier: &SourceWatermark| {
+                earlier.origin.cluster == lost.cluster
+                    && earlier.origin < it.origin
+                    && earlier.closed.hlc >= lost.gap.after
+            };
+            it.origin.cluster == lost.cluster
+                && it.closed.hlc >= lost.gap.before
+                && is_unbroken(*history, lost.gap.after)
+                && !known.iter().any(is_earlier)
+        });
+        let mut slots = Vec::from_iter(passing.filter_map(|(it, _)| it.slots.common(&self.slots)));
+        let skipping = self.entries.iter().filter(|it| {
+            it.cluster == lost.cluster
+                && it.gap.after < lost.gap.before
+                && lost.gap.after < it.gap.before
+        });
+        for lacking in skipping.map(|it| &it.slots).chain(self.holes) {
+            cursor::take_slots(&mut slots, *lacking);
+        }
+        slots
+    }
+}
+
+impl LostHistories {
+    /// Rule 11. The group had the `earlier` entries before this full sync.
+    pub(super) fn drop_passed(
+        &mut self,
+        context: &GroupContext,
+        set: &LiveSet,
+        earlier: &[LostHistory],
+        merged: Merged<'_>,
+    ) {
+        let Merged { cut, cursors, local, .. } = merged;
+        let is_fenced = |it: &&SourceWatermark| {
+            let cluster = it.origin.cluster;
+            set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster)
+        };
+        let (heard, mut holders) = (SourceWatermark::of(cursors), Vec::new());
+        if !local.has_accepted_loss {
+            let history =
+                |it: &SourceWatermark| history_at(&cursors[&(it.origin, it.group)], it.origin);
+            let heard = heard.iter().filter(is_fenced).map(|it| (*it, history(it))).collect();
+            holders.push(Holder {
+                slots: context.slots,
+                holes: merged.lacking(&context.slots),
+                entries: earlier,
+                heard,
+            });
+        }
+        let entries = Self::of_snapshot(cut);
+        if cut.intervals(IntervalList::AcceptedLoss).is_empty() {
+            let heard = cut.heard.iter().filter(is_fenced).filter_map(|it| {
+                let (_, history) =
+                    cut.histories.iter().find(|(of, _)| *of == (it.origin, it.group))?;
+                Some((*it, *history))
+            });
+            // The source has all its own writes, also the last one.
+            let &SyncSnapshotMeta { origin, group, slots, closed, .. } = cut;
+            let closed = Stamp { hlc: after(closed.hlc), ..closed };
+            let own = cut.vector.iter().find(|(of, _)| *of == origin.cluster);
+            let own = own.map(|(_, id)| (SourceWatermark { origin, group, slots, closed }, id.hlc));
+            let holes = cut.holes.as_deref().unwrap_or_default();
+            holders.push(Holder {
+                slots,
+                holes,
+                entries: &entries,
+                heard: heard.chain(own).collect(),
+            });
+        }
+        let known = [&heard[..], &cut.heard].concat();
+        for lost in std::mem::take(&mut self.all) {
+            let mut left = vec![lost.slots];
+            for slots in holders.iter().flat_map(|holder| holder.has(&lost, &known)) {
+                cursor::take_slots(&mut left, slots);
+            }
+            self.all.extend(left.into_iter().map(|slots| LostHistory { slots, ..lost }));
+        }
+    }
+}
