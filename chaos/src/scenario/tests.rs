@@ -490,3 +490,15 @@ async fn the_power_of_all_nodes_is_cut_before_any_is_killed() {
     let round = ["pause", "off", "kill", "on", "restart"].map(|word| [word; 3]).concat();
     assert_eq!(words, round.repeat(2), "{log:?}");
 }
+
+#[tokio::test]
+async fn a_trial_strikes_with_the_generator_of_earlier_releases() {
+    let (world, settings) = (FakeWorld::new(true).await, quick());
+    let mut trial = Trial::begin(&world, "released", 1, &settings).await;
+    let mut rng = <rand_09::rngs::SmallRng as rand_09::SeedableRng>::seed_from_u64(1);
+    trial.strike(Scenario::KillPd, &mut rng).await;
+    let report = trial.finish().await;
+    assert!(report.passed(), "{report}");
+    let log = world.log.lock();
+    assert!(log[0].starts_with("kill ") && log[1].starts_with("restart "), "{log:?}");
+}
