@@ -35,6 +35,7 @@ use flotilla_model::full_state::{RangeRows, RowRange, Units, encode_effect};
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, LogId};
+use flotilla_topology::policy::Policy;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -131,20 +132,7 @@ impl SyncSnapshots {
         }
         let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
-        if !group.policy.get().allows(Feature::LostState) {
-            state.histories.clear();
-        } else if peer == ClusterId(0) {
-            // A tool may be too old to read any, but a failback must save the skipped writes.
-            let has_home = state.home.is_some();
-            state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
-        }
-        if peer == ClusterId(0) || !group.policy.get().allows(Feature::IncompleteCopies) {
-            // An earlier release cannot read the holes, and would rewind to this snapshot.
-            let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
-            if state.holes.take().is_some() && would_rewind {
-                return Err(flotilla_topology::refusal::incomplete_source());
-            }
-        }
+        fit_to_reader(&mut state, &group.policy.get(), peer)?;
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
@@ -235,6 +223,32 @@ fn basis_at(
     Basis::read(&group.context, meta, rows, stored_bytes).map_err(|error| unreadable(&error))
 }
 
+/// Removes from a snapshot what `peer` may be too old to read. Peer 0 is a tool.
+fn fit_to_reader(
+    state: &mut SyncSnapshotMeta,
+    policy: &Policy,
+    peer: ClusterId,
+) -> Result<(), SourceRefusal> {
+    if !policy.allows(Feature::LostState) {
+        state.histories.clear();
+    } else if peer == ClusterId(0) {
+        // A tool may be too old to read any, but a failback must save the skipped writes.
+        let has_home = state.home.is_some();
+        state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
+    }
+    if peer == ClusterId(0) || !policy.allows(Feature::IncompleteCopies) {
+        // An earlier release cannot read the holes, and would rewind to this snapshot.
+        let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
+        let has_holes = state.holes.take().is_some();
+        if has_holes && would_rewind {
+            return Err(flotilla_topology::refusal::incomplete_source());
+        } else if has_holes && peer != ClusterId(0) && policy.allows(Feature::LostState) {
+            lost_histories::mark_unlisted_loss(state);
+        }
+    }
+    Ok(())
+}
+
 /// The reason to refuse `peer` a sync snapshot of these rows, if there is one. `mesh` is the
 /// required version of the live set. Peer 0 only asks for the group's position, so it need not be
 /// live.
@@ -302,7 +316,9 @@ pub fn snapshot_meta(
     };
     rollback_detection::add_gaps(&view, &mut cut)?;
     incomplete::screen::add_doubtful_slots(&view, &mut cut)?;
-    lost_histories::add_accepted_loss(&view, &mut cut)?;
+    if LocalRow::read(&view)?.has_accepted_loss {
+        lost_histories::mark_unlisted_loss(&mut cut);
+    }
     LostHistories::read(&view)?.add_to(&mut cut);
     Ok(cut)
 }
@@ -370,4 +386,27 @@ pub fn compare(group: &Group, request: &SourceRequest) -> Result<SourceAnswer, S
         _ => return Err("not a comparison request".into()),
     };
     answer.map_err(|error| unreadable(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sync::full::import_request::IntervalList;
+    use crate::sync::incomplete::tests::snapshot;
+    use flotilla_topology::policy::FormatLevel;
+    use flotilla_topology::slot::SlotRange;
+    use flotilla_topology::stamp::Hlc;
+
+    #[test]
+    fn a_snapshot_that_cannot_list_its_holes_says_that_it_has_some() {
+        for (level, marks) in [(FormatLevel::FOUR, 1), (FormatLevel::CURRENT, 0)] {
+            let mut policy = Policy::UNRESTRICTED;
+            policy.shipped_level = level;
+            let mut cut = snapshot(2, Hlc::ZERO);
+            cut.holes = Some(vec![SlotRange::ALL]);
+            fit_to_reader(&mut cut, &policy, ClusterId(3)).unwrap();
+            assert_eq!(cut.intervals(IntervalList::UnlistedLoss).len(), marks);
+            assert_eq!(cut.holes.is_some(), marks == 0);
+        }
+    }
 }

@@ -83,8 +83,8 @@ pub(crate) enum IntervalList {
     Gaps = 1,
     /// The slots that may have deleted values (see `sync::incomplete`).
     DoubtfulSlots = 2,
-    /// Not empty if the group goes on without rows that it has lost (see `sync::lost_histories`).
-    AcceptedLoss = 3,
+    /// Not empty if the group lacks rows that no hole or entry lists (see `sync::lost_histories`).
+    UnlistedLoss = 3,
 }
 
 /// The timestamp up to which all writes of one source group have been received.

@@ -147,7 +147,7 @@ impl LocalRow {
         Ok(known.map_err(io::Error::other)?.unwrap_or_default())
     }
 
-    pub(super) fn write(&self, view: &mut View<'_>) {
+    pub(crate) fn write(&self, view: &mut View<'_>) {
         view.put(keys::single(keys::HOME_LOCAL), self.encode(), Parts::NONE);
     }
 

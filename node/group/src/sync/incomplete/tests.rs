@@ -10,7 +10,7 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{LocalRow, Statement};
-use crate::sync::lost_histories::{LostHistories, LostHistory, add_accepted_loss};
+use crate::sync::lost_histories::{LostHistories, LostHistory, mark_unlisted_loss};
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{self, Gap};
 use crate::testing::{GROUP, HOME, Solo, remote_batch};
@@ -713,11 +713,8 @@ fn skipping(mut cut: SyncSnapshotMeta, gap: Gap) -> SyncSnapshotMeta {
 #[test]
 fn a_refilled_group_vouches_for_what_its_peer_has_received_since() {
     let caught_up = || after_fence(1900, 100);
-    let mut accepted = with_home(1);
-    lose(&mut accepted, &[HOLE]);
-    notify(&mut accepted, Notice::AcceptLoss);
     let mut with_loss = caught_up();
-    add_accepted_loss(&View::new(&accepted.rows, &mut Overlay::new()), &mut with_loss).unwrap();
+    mark_unlisted_loss(&mut with_loss);
     let mut rewound = caught_up();
     rewound.heard[0].origin.incarnation.0 += 1;
     rewound.histories[0].0.0 = rewound.heard[0].origin;
@@ -772,6 +769,23 @@ fn a_group_that_has_caught_up_takes_over_an_entry_only_if_it_may_lack_those_writ
         then(&mut solo);
         full_sync(&mut solo, skipping(after_fence(1900, 100), gap(1200, 1501)), |_| ());
         assert_eq!(skips(&solo, [1201, 1500]), [is_skipped; 2], "{case}");
+    }
+}
+
+#[test]
+fn an_accepted_loss_is_passed_on_with_the_watermark_of_a_fenced_cluster() {
+    let marks_of = |solo: &Solo| {
+        let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+        let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+        cut.intervals(IntervalList::UnlistedLoss).len()
+    };
+    for (heard_ms, marks) in [(1200, 1), (1900, 0)] {
+        let mut solo = having([heard_ms, 1500]);
+        solo.set_peers(2, &[3], &[2]);
+        let mut cut = after_fence(1900, 100);
+        mark_unlisted_loss(&mut cut);
+        full_sync(&mut solo, cut, |_| ());
+        assert_eq!(marks_of(&solo), marks, "{heard_ms}");
     }
 }
 

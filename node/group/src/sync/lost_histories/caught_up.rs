@@ -12,6 +12,7 @@ use crate::sync::home::LocalRow;
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::history_at;
 use flotilla_model::view::View;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
@@ -50,15 +51,39 @@ pub(crate) fn note_batch(
     Ok(())
 }
 
-/// Tells the receiver of a snapshot that its watermarks pass rows which no entry lists.
-pub(crate) fn add_accepted_loss(view: &View<'_>, cut: &mut SyncSnapshotMeta) -> io::Result<()> {
-    if LocalRow::read(view)?.has_accepted_loss {
-        cut.add_interval(
-            IntervalList::AcceptedLoss,
-            [cut.slots.first.0.into(), cut.slots.last.0.into()],
-        );
+/// Tells the receiver of a snapshot that its watermarks pass rows which it does not list.
+pub(crate) fn mark_unlisted_loss(cut: &mut SyncSnapshotMeta) {
+    let ends = [cut.slots.first, cut.slots.last].map(|slot| slot.0.into());
+    cut.add_interval(IntervalList::UnlistedLoss, ends);
+}
+
+fn has_unlisted_loss(cut: &SyncSnapshotMeta) -> bool {
+    !cut.intervals(IntervalList::UnlistedLoss).is_empty()
+}
+
+/// A group that takes over a fenced cluster's watermark from such a snapshot shares its loss.
+pub(super) fn inherit_loss(
+    view: &mut View<'_>,
+    own: ClusterId,
+    set: &LiveSet,
+    merged: Merged<'_>,
+) -> io::Result<()> {
+    let Merged { cut, cursors, local, .. } = merged;
+    let is_taken_over = |it: &SourceWatermark| {
+        let ours = cursors.get(&(it.origin, it.group)).map(|cursor| cursor.closed);
+        it.origin.cluster != own
+            && is_fenced(set, cut, it)
+            && (local.rewinding || ours < Some(it.closed))
+    };
+    if has_unlisted_loss(cut) && cut.heard.iter().any(is_taken_over) {
+        LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
     }
     Ok(())
+}
+
+fn is_fenced(set: &LiveSet, cut: &SyncSnapshotMeta, heard: &SourceWatermark) -> bool {
+    let cluster = heard.origin.cluster;
+    set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster)
 }
 
 /// One of the two copies of a full sync.
@@ -108,10 +133,7 @@ impl LostHistories {
         merged: Merged<'_>,
     ) {
         let Merged { cut, cursors, local, .. } = merged;
-        let is_fenced = |it: &&SourceWatermark| {
-            let cluster = it.origin.cluster;
-            set.fenced.contains(&cluster) || cut.fenced.iter().any(|(it, _)| *it == cluster)
-        };
+        let is_fenced = |it: &&SourceWatermark| is_fenced(set, cut, it);
         let (heard, mut holders) = (SourceWatermark::of(cursors), Vec::new());
         if !local.has_accepted_loss {
             let history =
@@ -125,13 +147,13 @@ impl LostHistories {
             });
         }
         let entries = Self::of_snapshot(cut);
-        if cut.intervals(IntervalList::AcceptedLoss).is_empty() {
+        if !has_unlisted_loss(cut) {
             let heard = cut.heard.iter().filter(is_fenced).filter_map(|it| {
                 let (_, history) =
                     cut.histories.iter().find(|(of, _)| *of == (it.origin, it.group))?;
                 Some((*it, *history))
             });
-            // The source has all its own writes, also the last one.
+            // The source has its own writes, also the last one, or its rewind has saved them.
             let &SyncSnapshotMeta { origin, group, slots, closed, .. } = cut;
             let closed = Stamp { hlc: after(closed.hlc), ..closed };
             let own = cut.vector.iter().find(|(of, _)| *of == origin.cluster);

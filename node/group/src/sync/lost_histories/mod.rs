@@ -30,7 +30,8 @@
 //!
 //! 10. A cluster's log shortens the entries that begin at or after the group's watermark of it.
 //! 11. A full sync drops the entries of its source or of a fenced cluster that one of its copies
-//!     has passed without skipping them. A copy that has accepted a loss does not count.
+//!     has passed without skipping them. A copy that has accepted a loss does not count, nor
+//!     does one that has taken over its watermark.
 //!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
@@ -40,7 +41,7 @@ mod holes;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use caught_up::{add_accepted_loss, note_batch};
+pub(crate) use caught_up::{mark_unlisted_loss, note_batch};
 
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
@@ -373,6 +374,7 @@ pub(crate) fn follow(
                 holes::entries(context, moment.now, (&set, home.as_ref()), &cold_starts, merged);
             let earlier = row.all.clone();
             row.merge(context, moment.now, &new, merged);
+            caught_up::inherit_loss(view, cluster, &set, merged)?;
             // A peer of an earlier level lists nothing that it skips.
             if moment.allows(Feature::RefillTombstones) {
                 row.drop_passed(context, &set, &earlier, merged);
