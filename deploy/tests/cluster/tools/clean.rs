@@ -235,7 +235,7 @@ fn a_clean_of_a_million_keys_spares_their_neighbours_and_both_regions_end_equal(
     let line = ["clean", "--prefix", "cpu:", "--since", &since, "--before", &before];
     let start = Instant::now();
     let counted = demo.does(&[&line[..], &["--cluster", "west", "--dry-run"]].concat());
-    assert!(counted.starts_with(&format!("would delete {keys} keys")), "{counted}");
+    assert!(counted.contains(&format!("\nwould delete {keys} keys")), "{counted}");
     let (dry_run, start) = (start.elapsed(), Instant::now());
     let deleted = demo.does(&[&line[..], &["--cluster", "east"]].concat());
     assert_eq!(deleted, format!("deleted {keys} keys\n"));
