@@ -55,7 +55,7 @@ use crate::proposer::{ENTRY_BYTES_SOFT_MAX, EntryOutcome, Job, JobId, Proposal, 
 use crate::sync::full::import::{self, StepResult};
 use crate::sync::full::import_request::{ImportResult, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
-use crate::sync::home::{Moment, settle};
+use crate::sync::home::{Moment, follow_accepted_loss, settle};
 use crate::sync::live_set::LiveSet;
 use crate::sync::{batch, cursor, enable, incarnation, incomplete, lost_histories, reconcile};
 use flotilla_eval::large_writes::Refusal;
@@ -366,9 +366,12 @@ impl Leader {
                     let mut set = match known {
                         Some(known) if known.version >= set.version => known,
                         known => {
-                            let set = set.after(known, &cursor::read_view(&view)?);
+                            let cursors = cursor::read_view(&view)?;
+                            let set = set.after(known.clone(), &cursors);
                             incomplete::stop_waiting_for(&mut view, moment, &set.fenced)?;
                             view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
+                            let earlier = (&known.unwrap_or_default(), &cursors);
+                            follow_accepted_loss(&mut view, &context, earlier)?;
                             set
                         }
                     };

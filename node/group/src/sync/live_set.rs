@@ -103,6 +103,11 @@ impl LiveSet {
         self.barred != before
     }
 
+    /// Whether a cluster is live or fenced.
+    pub(crate) fn has_peer(&self, cluster: ClusterId) -> bool {
+        self.live.contains(&cluster) || self.fenced.contains(&cluster)
+    }
+
     /// Whether a cluster was fenced and has not rejoined, even if it has since been removed.
     pub fn gave_up(&self, cluster: ClusterId) -> bool {
         let removed = !self.live.contains(&cluster) && self.barred.contains_key(&cluster);

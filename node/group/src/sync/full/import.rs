@@ -129,7 +129,8 @@ pub(crate) fn evaluate(
                 (*origin, *group),
                 cut.home.as_deref(),
             )?;
-            home::forget_accepted_loss(&mut view, context, &earlier)?;
+            let set = LiveSet::read(&view)?.unwrap_or_default();
+            home::follow_accepted_loss(&mut view, context, (&set, &earlier))?;
             let merged = Merged { cut, cursors: &earlier, mark: &mark, local: &local };
             lost_histories::follow(&mut view, context, moment, Some(merged))?;
             // The source's GC horizon now applies here too: its rows no longer show what it has

@@ -49,6 +49,8 @@ pub struct LocalRow {
     /// The group went on without rows that it had lost, and a fenced cluster may still have them.
     /// That cluster must not take them for deleted. Needs format level 6.
     pub has_accepted_loss: bool,
+    /// That was once so. A removed cluster that is added again may still have the rows.
+    pub had_accepted_loss: bool,
     /// The group was restored from an older copy, and so cannot tell which of its writes from before
     /// this incarnation a failback has undone. 0 if it can. Needs format level 6.
     pub remembers_from: Incarnation,
@@ -86,7 +88,8 @@ impl LocalRow {
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
         let version = match (self.is_handed_over, self.closed_at != Hlc::ZERO) {
-            _ if self.has_accepted_loss || self.remembers_from.0 > 0 => VERSION_LOSS,
+            _ if self.has_accepted_loss || self.had_accepted_loss => VERSION_LOSS,
+            _ if self.remembers_from.0 > 0 => VERSION_LOSS,
             (true, _) => VERSION_HANDED_OVER,
             (false, true) => VERSION_CLOSED,
             (false, false) => VERSION,
@@ -109,6 +112,7 @@ impl LocalRow {
             out.put_bool(self.is_handed_over);
             out.put_bool(self.has_accepted_loss);
             out.put_varint(self.remembers_from.0.into());
+            out.put_bool(self.had_accepted_loss);
         }
         out.seal(0);
         out.into_bytes()
@@ -135,6 +139,7 @@ impl LocalRow {
             },
             has_accepted_loss: version == VERSION_LOSS && from.bool()?,
             remembers_from: Incarnation(if version == VERSION_LOSS { from.varint32()? } else { 0 }),
+            had_accepted_loss: version == VERSION_LOSS && from.bool()?,
         };
         from.finish()?;
         Ok(row)
@@ -173,6 +178,7 @@ mod tests {
             closed_at: Hlc::ZERO,
             is_handed_over: false,
             has_accepted_loss: false,
+            had_accepted_loss: false,
             remembers_from: Incarnation(0),
             guard: Guard {
                 version: 7,
@@ -210,7 +216,7 @@ mod tests {
         let lossy =
             LocalRow { has_accepted_loss: true, remembers_from: Incarnation(3), ..handed_over };
         let bytes = lossy.encode();
-        assert!(bytes[0] == 4 && unseal(&bytes).unwrap().ends_with(&[0, 6, 1, 1, 3]));
+        assert!(bytes[0] == 4 && unseal(&bytes).unwrap().ends_with(&[0, 6, 1, 1, 3, 0]));
         assert_eq!(LocalRow::decode(&bytes).unwrap(), lossy);
     }
 }

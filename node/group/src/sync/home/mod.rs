@@ -336,19 +336,27 @@ pub(crate) fn accept_loss(
     settle(view, context, moment, None)
 }
 
-/// Forgets an accepted loss if a full sync has brought back the last cluster that was away. That has
-/// dropped the lost rows too. `earlier` are the cursors from before the full sync.
-pub(crate) fn forget_accepted_loss(
+/// Forgets an accepted loss once the last cluster that was away has been removed, or a full sync has
+/// brought it back, which has dropped the lost rows too. Recalls it if a removed cluster is added
+/// again. The live set and the cursors are given as they were before that step.
+pub(crate) fn follow_accepted_loss(
     view: &mut View<'_>,
     context: &GroupContext,
-    earlier: &Cursors,
+    (earlier_set, earlier_cursors): (&LiveSet, &Cursors),
 ) -> io::Result<()> {
     let local = LocalRow::read(view)?;
-    if local.has_accepted_loss {
-        let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
-        if set.is_any_away(earlier, context.slots) && !set.is_any_away(&cursors, context.slots) {
-            LocalRow { has_accepted_loss: false, ..local }.write(view);
-        }
+    if !local.has_accepted_loss && !local.had_accepted_loss {
+        return Ok(());
+    }
+    let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
+    let is_added_again = |cluster| set.has_peer(cluster) && !earlier_set.has_peer(cluster);
+    if cursors.keys().any(|(origin, _)| is_added_again(origin.cluster)) {
+        LocalRow { has_accepted_loss: true, ..local }.write(view);
+    } else if local.has_accepted_loss
+        && earlier_set.is_any_away(earlier_cursors, context.slots)
+        && !set.is_any_away(&cursors, context.slots)
+    {
+        LocalRow { has_accepted_loss: false, had_accepted_loss: true, ..local }.write(view);
     }
     Ok(())
 }

@@ -250,6 +250,22 @@ fn an_accepted_loss_is_forgotten_once_the_fenced_cluster_is_back() {
     assert!(!has_accepted(&solo));
 }
 
+#[test]
+fn an_accepted_loss_is_forgotten_while_the_fenced_clusters_are_removed() {
+    let mut solo = with_home(1);
+    lose(&mut solo, &[HOLE]);
+    solo.set_peers(2, &[], &[2, 3]);
+    notify(&mut solo, Notice::AcceptLoss);
+    solo.set_peers(3, &[], &[2]);
+    assert!(compares_all_rows(&solo), "cluster 2 may still have the rows");
+    solo.set_peers(4, &[], &[]);
+    assert!(!compares_all_rows(&solo));
+    solo.set_peers(5, &[4], &[]);
+    assert!(!compares_all_rows(&solo), "a new cluster has none of the rows");
+    solo.set_peers(6, &[4], &[3]);
+    assert!(compares_all_rows(&solo), "cluster 3 was added again");
+}
+
 /// The snapshot of cluster 2 or 3 at 2,000 ms, with the other's writes up to `heard_ms`.
 fn between_peers(peer: u8, heard_ms: u64) -> SyncSnapshotMeta {
     let mut cut = SyncSnapshotMeta { closed: sample::stamp(2000, peer), ..snapshot(peer, WRITTEN) };
