@@ -155,13 +155,18 @@ impl Solo {
         let set = LiveSet { version: 1, ..LiveSet::default() };
         self.submit(Work::Live { set, answer: oneshot::channel().0 });
         self.land();
+        self.collect();
+        gc_horizon::read(&View::new(&self.rows, &mut Overlay::new())).unwrap()
+    }
+
+    /// Collects the garbage that the peers allow.
+    pub fn collect(&mut self) {
         for _ in 0..4 {
             self.wall_ms += 1;
             self.waited += Duration::from_secs(2);
             self.leader.housekeep(&self.rows, self.clock()).unwrap();
             self.land();
         }
-        gc_horizon::read(&View::new(&self.rows, &mut Overlay::new())).unwrap()
     }
 
     /// Starts a new proposer. Entries that were proposed but not applied are lost.

@@ -45,6 +45,23 @@ pub struct GcCursor {
     expiries: Option<Bytes>,
     /// The index row of a key whose element scan is unfinished.
     scanning: Option<Bytes>,
+    /// See [`GcCursor::keep_until`].
+    kept_until: Option<Hlc>,
+}
+
+impl GcCursor {
+    /// Has the next steps skip the tombstones and passed expiries up to this time, without reading
+    /// them. A key that has later garbage too is still collected whole.
+    #[doc(hidden)]
+    pub fn keep_until(&mut self, time: Option<Hlc>) {
+        self.kept_until = time;
+    }
+
+    /// The part of an index, whose rows up to a time are `until`, that is not kept.
+    fn unkept(&self, until: impl Fn(Hlc) -> Range<Bytes>, end: Hlc) -> Range<Bytes> {
+        let all = until(end);
+        self.kept_until.map_or(all.start, |kept| until(kept.min(end)).end)..all.end
+    }
 }
 
 /// The inputs of a GC step.
@@ -100,11 +117,19 @@ pub fn clean(txn: &mut Txn<'_>, from: &mut GcCursor, rules: &GcRules<'_>) -> io:
     collector.next_round();
     let now = collector.txn.context.now_ms;
     let horizon = rules.stability.horizon(Hlc::from_ms(now));
-    from.garbage = collector.round(keys::garbage_until(horizon), from.garbage.take())?;
+    // The notes at the start of the index have no time, and are never kept.
+    let (notes, mut resume) = (keys::garbage_until(Hlc::ZERO), from.garbage.take());
+    if from.kept_until.is_some() && resume.as_ref().is_none_or(|row| notes.contains(row)) {
+        from.garbage = collector.round(notes, resume.take())?;
+    }
+    if from.garbage.is_none() {
+        from.garbage = collector.round(from.unkept(keys::garbage_until, horizon), resume)?;
+    }
     // Each index has its own budget, so that a backlog in one cannot starve the other.
     collector.next_round();
     let has_more_garbage = collector.done.more;
-    from.expiries = collector.round(keys::expiries_until(now), from.expiries.take())?;
+    let expiries = from.unkept(|time| keys::expiries_until(time.ms()), Hlc::from_ms(now));
+    from.expiries = collector.round(expiries, from.expiries.take())?;
     // The pass ends where no later expiry can be collected yet. While keys keep expiring, it would
     // otherwise never end, and never return to the rows that had to wait.
     if let Some(row) = &from.expiries
@@ -187,6 +212,9 @@ impl Collector<'_, '_> {
     /// Processes an index, starting at `from`. Returns where the next step resumes, or `None` at
     /// the end of the range. Rows that must wait are passed over until the next pass.
     fn round(&mut self, range: Range<Bytes>, from: Option<Bytes>) -> io::Result<Option<Bytes>> {
+        if range.is_empty() {
+            return Ok(None);
+        }
         let start = from.clone().filter(|from| range.contains(from)).unwrap_or(range.start);
         let all = keys::of_kind(range.end[0]);
         let rows = self.txn.view.scan_part(all, start..range.end, false);

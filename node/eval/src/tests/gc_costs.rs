@@ -4,8 +4,10 @@ use super::merge_cases::known;
 use super::world::World;
 use crate::{GcCursor, GcRules, Txn};
 use bytes::Bytes;
-use flotilla_model::keys;
 use flotilla_model::view::{Overlay, RowIter, Rows, View};
+use flotilla_model::{Type, keys};
+use flotilla_topology::slot::Slot;
+use flotilla_topology::stamp::Hlc;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io;
@@ -47,6 +49,10 @@ impl Rows for Counter<'_> {
 
 /// Collects all garbage, in several passes that share no cache.
 fn collect(world: &mut World) -> Cost {
+    collect_after(world, None)
+}
+
+fn collect_after(world: &mut World, kept_until: Option<Hlc>) -> Cost {
     let (stability, cost) = (known(world, 1000), Cell::new(Cost::default()));
     let rules = GcRules { stability: &stability, merges: 0, budget: 4 * KEYS };
     for _ in 0..3 {
@@ -54,7 +60,9 @@ fn collect(world: &mut World) -> Cost {
         overlay.begin(1);
         let rows = Counter { rows: &world.rows, cost: &cost };
         let mut txn = Txn::new(View::new(&rows, &mut overlay), world.context(1000));
-        crate::clean(&mut txn, &mut GcCursor::default(), &rules).unwrap();
+        let mut from = GcCursor::default();
+        from.keep_until(kept_until);
+        crate::clean(&mut txn, &mut from, &rules).unwrap();
         let batch = overlay.finish();
         cost.update(|cost| Cost { writes: cost.writes + batch.rows.len(), ..cost });
         batch.apply_to(&mut world.rows);
@@ -90,6 +98,18 @@ fn a_deleted_or_expired_key_takes_one_visit_one_lookup_and_one_iterator() {
         let cost = Cost { visits: KEYS, lookups: KEYS, iterators: KEYS, writes: rows * KEYS };
         assert_eq!(collect(&mut world), cost, "{lines:?}");
         assert!(world.rows.is_empty(), "{lines:?}");
+    }
+}
+
+#[test]
+fn kept_garbage_is_not_read_but_the_notes_before_it_are() {
+    for lines in [&["SET KEY v", "DEL KEY"][..], &["SET KEY v PX 500"]] {
+        let mut world = after(lines);
+        let rows = world.rows.clone();
+        let note = keys::garbage(Hlc::ZERO, Slot(0), b"k", Some((Type::String, &b""[..])));
+        world.rows.insert(note, Bytes::new());
+        assert_eq!(collect_after(&mut world, Some(Hlc::from_ms(900))).visits, 1, "{lines:?}");
+        assert_eq!(world.rows, rows);
     }
 }
 

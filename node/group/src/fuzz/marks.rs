@@ -41,7 +41,12 @@ pub(super) fn targets() -> Vec<Target> {
     let rows = vec![Receipts { ended: vec![ended; 2], ahead: [(origin, Hlc(9))].into() }];
     let gap = Gap { after: Hlc(8), before: Hlc(12) };
     let lost = LostHistory { cluster: origin.cluster, slots: SlotRange::ALL, gap };
-    let lost = vec![LostHistories { all: vec![lost; 2], merged_at: Hlc(20), has_home: true }];
+    let lost = Vec::from([None, Some(Hlc(21))].map(|garbage_kept_until| LostHistories {
+        all: vec![lost; 2],
+        merged_at: Hlc(20),
+        has_home: true,
+        garbage_kept_until,
+    }));
     let marks = vec![MarkRequest { group }];
     let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];
     let delivery = |wait_beyond| DeliveryRequest { group, written: Hlc(9), wait_beyond };

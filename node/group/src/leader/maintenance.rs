@@ -216,9 +216,13 @@ impl Maintenance {
         let counting = reconcile::counting(view, context.slots, &set)?;
         let stability =
             live_set::stability(context.origin.cluster, context.slots, &cursors, &counting);
-        if LostHistories::read(view)?.delays_collection(&stability) {
+        let lost = LostHistories::read(view)?;
+        if lost.delays_collection(&stability) {
             return Ok(());
         }
+        // Settled entries stay in the row until the next full sync or live set.
+        let is_any_away = || set.is_any_away(&cursors, context.slots);
+        self.from.keep_until(lost.garbage_kept_until.filter(|_| is_any_away()));
         let merges = import::merges(view)?;
         let rules = GcRules { stability: &stability, merges, budget: GC_STEP_ROWS };
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;

@@ -2,7 +2,8 @@
 
 use super::{files, flip, key, missing, newest_log, used, value, write};
 use crate::harness::{
-    Demo, Process, Redis, TAKEOVER, busy, eventually, flotilla, light, output_text, refuses,
+    Demo, Process, Redis, TAKEOVER, busy, ensure, eventually, flotilla, light, metric, output_text,
+    refuses,
 };
 use std::ops::Range;
 use std::path::Path;
@@ -373,15 +374,20 @@ fn two_incomplete_copies_refill_each_other_once_they_have_fenced_an_older_third(
     demo.stop();
 }
 
-/// Three regions, of which only east, now isolated, has all of the later keys: north never got them,
-/// and has refilled west.
-fn refilled_by_a_lagging_peer(policy: Option<&[&str]>) -> (Demo, Process) {
+/// Three regions, of which east is isolated, and north never got its later keys.
+fn with_north_lagging(policy: Option<&[&str]>) -> Demo {
     let demo = filled_with(THREE_REGIONS, policy);
     has_all_keys(&demo, "north", 0);
     demo.ctl(&["cut", "east", "north"]);
     write(&mut demo.redis("east", 0), LATER_KEYS);
     has_keys(&demo, "west", 0, LATER_KEYS);
     demo.ctl(&["isolate", "east"]);
+    demo
+}
+
+/// The same after north has refilled west, so that only east has all of the later keys.
+fn refilled_by_a_lagging_peer(policy: Option<&[&str]>) -> (Demo, Process) {
+    let demo = with_north_lagging(policy);
     let west = drop_rows(&demo, "west");
     has_all_keys(&demo, "west", 0);
     assert!(!missing(&mut demo.redis("west", 0), LATER_KEYS).is_empty());
@@ -404,6 +410,44 @@ fn a_fenced_region_brings_back_the_writes_that_no_peer_could_refill() {
     for region in ["east", "west", "north"] {
         has_keys(&demo, region, 0, 0..LATER_KEYS.end);
     }
+    demo.stop();
+}
+
+#[test]
+fn the_last_copy_brings_back_no_key_whose_delete_a_survivor_had() {
+    let _machine = light();
+    let demo = with_north_lagging(None);
+    let (deleted, mut west) = (Vec::from_iter(LATER_KEYS.step_by(2)), demo.redis("west", 0));
+    let keys = Vec::from_iter(deleted.iter().map(|number| key(*number)));
+    west.call(&Vec::from_iter(["DEL"].into_iter().chain(keys.iter().map(String::as_str))));
+    west.call(&["SET", "after-the-deletes", "v"]);
+    demo.redis("north", 0).becomes(&["GET", "after-the-deletes"], "v");
+    let _west = drop_rows(&demo, "west");
+    has_all_keys(&demo, "west", 0);
+    let mut west = demo.redis("west", 0);
+    assert!(missing(&mut west, LATER_KEYS).len() > deleted.len(), "only east has some keys");
+    for region in ["west", "north"] {
+        demo.does(&["link", "fence", "east", "--cluster", region]);
+    }
+    for region in ["west", "north"] {
+        let node = &demo.cluster(region)["nodes"][0];
+        eventually(&format!("{region} collects new tombstones"), || {
+            let garbage = format!("garbage:{}", rand::random::<u64>());
+            west.try_call(&["SET", &garbage, "v"])?;
+            west.try_call(&["DEL", &garbage])?;
+            let collected: f64 = metric(node, "flotilla_collected_total").iter().sum();
+            ensure(collected > 0.0, "it has collected none")
+        });
+    }
+    demo.ctl(&["heal"]);
+    demo.does(&["link", "rejoin", "east"]);
+    demo.verify_equal();
+    for region in REGIONS {
+        let absent = missing(&mut demo.redis(region, 0), 0..LATER_KEYS.end);
+        assert!(absent == deleted, "{region} lacks {} keys, not {}", absent.len(), deleted.len());
+    }
+    demo.has_collected("west");
+    demo.has_collected("north");
     demo.stop();
 }
 

@@ -610,6 +610,72 @@ fn a_refilled_group_does_not_vouch_for_what_only_a_fenced_peer_could_have_sent()
     }
 }
 
+/// The keys that have a row once the group has collected what it may, with cluster 3 up to date.
+fn stored_after_collection(solo: &mut Solo) -> Vec<&'static str> {
+    solo.wall_ms += 1000;
+    let (now, mut cut) = (solo.wall_ms, after_fence(1500, 100));
+    cut.closed = sample::stamp(now, 3);
+    cut.vector[0].1 = sample::stamp(now, 1);
+    cut.vector[1].1 = sample::stamp(now, 2);
+    full_sync(solo, cut, |_| ());
+    solo.collect();
+    ["deleted", "expired", "later"].into_iter().filter(|key| is_stored(solo, key)).collect()
+}
+
+fn is_stored(solo: &Solo, key: &str) -> bool {
+    solo.rows.contains_key(&keys::head(Slot::of(key.as_bytes()), key.as_bytes()))
+}
+
+#[test]
+fn a_group_keeps_the_deletes_that_may_hide_the_last_copy_of_a_write() {
+    for (heard_ms, kept) in [(1200, &["deleted", "expired"][..]), (1500, &[])] {
+        let mut solo = having([heard_ms, 1500]);
+        solo.set_peers(2, &[3], &[2]);
+        for line in ["SET deleted v", "DEL deleted", "SET expired v PX 10"] {
+            solo.line(line);
+        }
+        solo.wall_ms += 100;
+        let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..after_fence(1500, 100) };
+        let holed = SyncSnapshotMeta { closed: sample::stamp(1500, 3), ..holed };
+        full_sync(&mut solo, holed, |_| ());
+        solo.wall_ms += 100;
+        for line in ["SET later v", "DEL later"] {
+            solo.line(line);
+        }
+        assert_eq!(stored_after_collection(&mut solo), kept);
+        solo.set_peers(3, &[3], &[]);
+        solo.wall_ms += 100;
+        stored_after_collection(&mut solo);
+        assert!(stored_after_collection(&mut solo).is_empty(), "cluster 2 has been removed");
+    }
+}
+
+#[test]
+fn the_kept_deletes_are_collected_after_the_rejoin_although_the_entry_is_still_stored() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    for line in ["SET deleted v", "DEL deleted"] {
+        solo.line(line);
+    }
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..after_fence(1500, 100) };
+    full_sync(&mut solo, holed, |_| ());
+    solo.set_peers(3, &[2, 3], &[]);
+    solo.wall_ms = 3000;
+    // Cluster 3 reports the new incarnation only in its log, which prunes no entry.
+    let mut returned =
+        SyncSnapshotMeta { closed: sample::stamp(3000, 2), ..between_peers(2, 3000) };
+    returned.origin.incarnation.0 += 1;
+    returned.vector[0].1 = sample::stamp(3000, 1);
+    full_sync(&mut solo, returned, |_| ());
+    let mut report = SyncSnapshotMeta { closed: sample::stamp(3000, 3), ..between_peers(3, 3000) };
+    report.vector[0].1 = sample::stamp(3000, 1);
+    ship(&mut solo, report, &written_by_2());
+    let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+    assert!(row.garbage_kept_until.is_some());
+    solo.collect();
+    assert!(!is_stored(&solo, "deleted"));
+}
+
 #[test]
 fn a_group_does_not_vouch_for_slots_that_its_source_has_lost_too() {
     for (their_hole, expected) in

@@ -33,6 +33,14 @@
 //!     has passed without skipping them. A copy that has accepted a loss does not count, nor
 //!     does one that has taken over its watermark.
 //!
+//! A lagging copy may also have the delete of a write that it never got, from the copy that has
+//! lost both:
+//!
+//! 12. A group that adds an entry for holes keeps the tombstones and passed expiries that it has
+//!     then, while a cluster is away. A rejoin merges every live cluster's rows before it sends
+//!     any, so one holder is enough. Later garbage is collected, so that the fence still bounds it:
+//!     like any write that only a fenced cluster has, the write survives a later delete or expiry.
+//!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
 
@@ -64,6 +72,8 @@ use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 
 const VERSION: u8 = 1;
+/// Of a row that ends with `garbage_kept_until`.
+const VERSION_KEEPING: u8 = 2;
 /// Entries that a group keeps; those of the oldest cold start are dropped first.
 const ENTRIES_MAX: usize = 4096;
 /// A snapshot has an entry as two `histories` of this incarnation, which no cluster has: the start
@@ -78,6 +88,13 @@ pub(crate) struct LostHistory {
     pub gap: Gap,
 }
 
+impl LostHistory {
+    /// Whether both come from one cold start or one full sync. Entries only lose their start.
+    fn has_same_end(&self, other: &LostHistory) -> bool {
+        (self.cluster, self.gap.before) == (other.cluster, other.gap.before)
+    }
+}
+
 /// The value of the row.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LostHistories {
@@ -87,6 +104,8 @@ pub(crate) struct LostHistories {
     pub merged_at: Hlc,
     /// Whether the namespace had a home then. Its first home voids the group's own cold starts.
     pub has_home: bool,
+    /// When the group last added an entry for holes (rule 12).
+    pub garbage_kept_until: Option<Hlc>,
 }
 
 /// An item of a snapshot's `histories`.
@@ -115,7 +134,7 @@ impl LostHistories {
 
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(VERSION);
+        out.put_u8(self.garbage_kept_until.map_or(VERSION, |_| VERSION_KEEPING));
         out.put_hlc(self.merged_at);
         out.put_bool(self.has_home);
         out.put_varint(self.all.len() as u64);
@@ -125,21 +144,26 @@ impl LostHistories {
             out.put_hlc(gap.after);
             out.put_hlc(gap.before);
         }
+        if let Some(time) = self.garbage_kept_until {
+            out.put_hlc(time);
+        }
         out.seal(0);
         out.into_bytes()
     }
 
     pub fn decode(value: &[u8]) -> Result<LostHistories, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        from.version(VERSION)?;
+        let version = value.first().copied().unwrap_or(VERSION).clamp(VERSION, VERSION_KEEPING);
+        from.version(version)?;
         let (merged_at, has_home, mut all) = (from.hlc()?, from.bool()?, Vec::new());
         for _ in 0..from.count(ENTRIES_MAX, 21)? {
             let (cluster, slots) = (from.cluster()?, from.slots()?);
             let gap = Gap { after: from.hlc()?, before: from.hlc()? };
             all.push(LostHistory { cluster, slots, gap });
         }
+        let garbage_kept_until = (version == VERSION_KEEPING).then(|| from.hlc()).transpose()?;
         from.finish()?;
-        Ok(LostHistories { all, merged_at, has_home })
+        Ok(LostHistories { all, merged_at, has_home, garbage_kept_until })
     }
 
     fn stored(view: &View<'_>) -> io::Result<LostHistories> {
@@ -158,6 +182,7 @@ impl LostHistories {
             );
             self.all.truncate(ENTRIES_MAX);
         }
+        self.garbage_kept_until = self.garbage_kept_until.filter(|_| !self.all.is_empty());
         match self.all.is_empty() && self.merged_at == Hlc::ZERO {
             true if *stored != LostHistories::default() => view.delete(Self::ROW),
             false if self != *stored => view.put(Self::ROW, self.encode(), Parts::NONE),
@@ -224,9 +249,8 @@ impl LostHistories {
     /// Adds an entry for those of its slots that have none of the same cold start.
     fn add(&mut self, new: LostHistory) {
         let mut left = vec![new.slots];
-        let is_same =
-            |it: &&LostHistory| (it.cluster, it.gap.before) == (new.cluster, new.gap.before);
-        self.all.iter().filter(is_same).for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
+        let same = self.all.iter().filter(|it| it.has_same_end(&new));
+        same.for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
         self.all.extend(left.into_iter().map(|slots| LostHistory { slots, ..new }));
     }
 
@@ -378,6 +402,9 @@ pub(crate) fn follow(
             // A peer of an earlier level lists nothing that it skips.
             if moment.allows(Feature::RefillTombstones) {
                 row.drop_passed(context, &set, &earlier, merged);
+            }
+            if row.all.iter().any(|lost| new.iter().any(|it| it.has_same_end(lost))) {
+                row.garbage_kept_until = Some(moment.now.max(merged.cut.closed.hlc));
             }
         }
         let peers = Peers::new(context, &set, &cursors);

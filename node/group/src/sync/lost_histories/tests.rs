@@ -216,4 +216,9 @@ fn the_row_has_these_bytes() {
     let fields = [&[1], &merged_at[..], &[0, 1, 2, 0, 0, 0x3F, 0xFF], &after, &before].concat();
     assert_eq!(unseal(&row.encode()).unwrap(), fields);
     assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
+
+    let keeping = LostHistories { garbage_kept_until: Some(Hlc(8)), ..row };
+    let fields = [&[2], &fields[1..], &8u64.to_be_bytes()].concat();
+    assert_eq!(unseal(&keeping.encode()).unwrap(), fields);
+    assert_eq!(LostHistories::decode(&keeping.encode()).unwrap(), keeping);
 }
