@@ -263,6 +263,9 @@ impl Applier<'_> {
                     }
                     decision => decision,
                 };
+                // The log shows that a merged key has changed, but not whether by a delete.
+                task.is_unchecked |= saved.creates(home)
+                    && matches!(decision, Decision::Write(Write { kind: Kind::Merge, .. }));
                 if pass == Pass::Link {
                     let slot = (!self.settings.colocated).then_some(task.slot);
                     self.links.add((task.number, slot), (saved, home), &decision, now_ms)?;

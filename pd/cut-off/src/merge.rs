@@ -8,7 +8,7 @@ use super::key::{Contents, KeyRows, payload};
 use super::plan::{Decision, Reason, SavedKey};
 use super::record::{Op, Record};
 use flotilla_model::Type;
-use flotilla_topology::stamp::Stamp;
+use flotilla_topology::stamp::{Hlc, Stamp};
 use std::collections::BTreeSet;
 
 pub(super) struct Merge<'a> {
@@ -102,7 +102,9 @@ impl Merge<'_> {
                 row.is_none() && record.pushed_at().is_none_or(|it| it == record.stamp)
             }
             None | Some(Type::String | Type::Hash | Type::Set | Type::SortedSet) => {
-                row.is_none_or(|row| row.write_stamps().all(is_known))
+                // A key that has changed and has no row may have had its tombstone collected.
+                self.home.latest() != Hlc::ZERO
+                    && row.is_none_or(|row| row.write_stamps().all(is_known))
             }
         }
     }

@@ -155,7 +155,7 @@ impl Report {
         if unchecked > 0 {
             println!(
                 "{unchecked} of the {applied} get values that a client may have deleted since: the \
-                 home's log no longer shows that"
+                 home may no longer show that"
             );
         }
         if superseded > 0 {

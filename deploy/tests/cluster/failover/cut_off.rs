@@ -159,7 +159,8 @@ fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
     let reads = "LLEN todo; LRANGE doing 0 -1; XLEN x; HLEN größe";
     assert_eq!(run(&mut east, reads), "1; job2; 1; 1");
     for merged in [3, 0] {
-        assert_eq!(apply(&demo, &file, &["--merge"], 0)["merged"], merged);
+        let result = apply(&demo, &file, &["--merge"], 0);
+        assert_eq!([&result["merged"], &result["unchecked"]], [merged; 2]);
         assert_eq!(run(&mut demo.redis("west", 0), reads), "0; job2 job1; 2; 2");
     }
 

@@ -141,7 +141,18 @@ fn a_merge_adds_once_and_keeps_what_the_home_wrote() {
             assert_eq!(merge.decide(), expected, "{cut_off}");
         }
     }
-    assert_eq!(Run::new("SADD k a", "SADD k b", "DEL k").decide(), Decision::Skip(Reason::Changed));
+}
+
+#[test]
+fn a_merge_undoes_no_delete_of_the_key_also_once_its_tombstone_is_collected() {
+    for (shared, cut_off) in
+        [("SADD k a", "SADD k b"), ("HSET k a 1", "HSET k b 2"), ("ZADD k 1 a", "ZADD k 2 b")]
+    {
+        let mut merge = Run::new(shared, cut_off, "DEL k");
+        assert_eq!(merge.decide(), Decision::Skip(Reason::Changed));
+        merge.regions.home.collect_alone();
+        assert_eq!(merge.decide(), Decision::Skip(Reason::Changed), "{cut_off}");
+    }
 }
 
 #[test]
