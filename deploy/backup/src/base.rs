@@ -9,7 +9,7 @@ use crate::snapshots::{self, Reader};
 use crate::store::Store;
 use flotilla_group::messages::backup::Position;
 use flotilla_topology::api::{ClusterMap, FailoverPolicy, GroupInfo, NamespaceInfo};
-use flotilla_topology::regions::History;
+use flotilla_topology::regions::{Answer::Warn, Condition, History, Question};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A row file is closed at this many bytes of rows.
@@ -42,20 +42,24 @@ pub(crate) async fn take_once(
         .flat_map(|it| cluster::groups_of(map, it).into_iter().map(move |group| (*it, group)))
         .collect();
     cluster.check_not_replaced().await?;
-    let stale_since_ms = |info: &NamespaceInfo| {
-        map.home_of(info.id)?;
-        cluster.recent_status()?;
-        Some((info.id, cluster.condition(info).current_through_ms()?))
-    };
-    let stale = BTreeMap::from_iter(namespaces.iter().copied().filter_map(stale_since_ms));
+    let condition = |info: &&NamespaceInfo| (info.id, cluster.condition(info));
+    let known = cluster.recent_status().into_iter().flat_map(|_| namespaces);
+    let conditions = BTreeMap::from_iter(known.map(condition));
     let policies = cluster.policies();
     let copy = async |info: &GroupInfo, reader: Reader<'_>| copy((store, id), info, reader).await;
     let mut copied = snapshots::copy_all(cluster, (id, &groups), report, copy).await?;
     let described = namespaces.iter().map(|info| {
         let groups = cluster::groups_of(map, info);
         let groups = groups.iter().filter_map(|group| copied.remove(&group.id)).collect();
-        let stale_since_ms = stale.get(&info.id).copied();
-        Namespace { stale_since_ms, ..describe(map, info, &policies, groups) }
+        let condition = conditions.get(&info.id);
+        let stale_since_ms = condition.and_then(Condition::current_through_ms);
+        let reasons = condition.into_iter().flat_map(|it| it.reasons(Question::Backup, Warn));
+        let defects = reasons.filter(|it| it.peer.is_none()).map(|it| it.defect.to_string());
+        Namespace {
+            stale_since_ms,
+            defects: defects.collect(),
+            ..describe(map, info, &policies, groups)
+        }
     });
     let described = described.collect();
     finish(cluster, map, described, (store, id)).await
@@ -81,6 +85,7 @@ pub(crate) fn describe(
         failover: policies.get(&info.spec.name).cloned(),
         history: Some(History::of(map, &info.spec.name)),
         stale_since_ms: None,
+        defects: Vec::new(),
         before_rewind: None,
         placement: map.placement.namespaces.get(&info.spec.name).cloned(),
         max_bytes: info.options.size_limit.map(|limit| limit.max_bytes.get()),

@@ -73,6 +73,7 @@ fn sample_manifest() -> Manifest {
         failover: Some(Default::default()),
         history: None,
         stale_since_ms: Some(3),
+        defects: vec!["has an unfinished restore".into()],
         before_rewind: Some(crate::manifest::BeforeRewind {
             incarnation: Incarnation(2),
             missing_groups: vec![GroupId(1)],

@@ -8,6 +8,7 @@ use crate::file::{self, Kind};
 use crate::store::Store;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
+use flotilla_base::time::format_time;
 use flotilla_group::messages::backup::{put_rows, take_rows};
 use flotilla_model::view::Row;
 use flotilla_topology::api::{FailoverPolicy, Placement};
@@ -80,9 +81,12 @@ pub struct Namespace {
     /// The history that was copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history: Option<History>,
-    /// If the copy was stale: the time after which it may lack writes of the home, or 0.
+    /// If the copy was stale: the time after which it may lack writes of a peer, or 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale_since_ms: Option<u64>,
+    /// What else was wrong with its cluster's copy, such as "has an unfinished restore".
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub defects: Vec<String>,
     /// Set if the rows come from the checkpoint of a rewind.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_rewind: Option<BeforeRewind>,
@@ -187,11 +191,16 @@ impl Namespace {
                 self.name.escape_debug()
             ));
         }
-        let lacks = match self.stale_since_ms? {
-            0 => "any write of the home".to_owned(),
-            ms => format!("the writes after {}", flotilla_base::time::format_time(ms)),
-        };
-        Some(format!("namespace `{}` is stale: it may lack {lacks}", self.name.escape_debug()))
+        let lacks = self.stale_since_ms.map(|ms| match (ms, self.home.is_some()) {
+            (0, true) => "any write of the home".to_owned(),
+            (0, false) => "any write of another cluster".to_owned(),
+            (ms, true) => format!("the writes after {}", format_time(ms)),
+            (ms, false) => format!("the writes of another cluster after {}", format_time(ms)),
+        });
+        let mut causes = Vec::from_iter(lacks.map(|it| format!("it may lack {it}")));
+        causes.extend(self.defects.iter().map(|it| format!("this copy {}", it.escape_debug())));
+        let name = self.name.escape_debug();
+        (!causes.is_empty()).then(|| format!("namespace `{name}` is stale: {}", causes.join("; ")))
     }
 }
 

@@ -273,6 +273,10 @@ fn a_large_key_is_made_whole_after_a_failover_during_its_restore() {
     status_names_an_unfinished_restore(&demo);
     demo.verify_equal();
     assert_only_the_queue_is_missing(&mut paris);
+    let meanwhile = path(&dir, "meanwhile");
+    demo.does(&["backup", "--cluster", "paris", "--namespace", "0", "--out", &meanwhile]);
+    let listed = output_text(&flotilla(&["backup", "--list", &meanwhile]));
+    assert!(listed.contains("is stale: this copy has an unfinished restore"), "{listed}");
 
     demo.ctl(&["kill", "paris"]);
     demo.moves_home(&["failover", "--to", "virginia", "--force"]);

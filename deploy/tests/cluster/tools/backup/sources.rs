@@ -259,6 +259,28 @@ fn a_stale_region_is_copied_with_a_warning_and_a_rewinding_one_is_not() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
+fn a_stale_backup_without_a_home_keeps_its_warning() {
+    let _machine = light();
+    let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
+    let tools = Tools::of_west(&demo);
+    fill(&mut demo.redis("east", 0), 0..10, 1000);
+    demo.verify_equal();
+    demo.ctl(&words("cut east west"));
+    let backup = eventually("a backup warns", || {
+        let name = rand::random::<u64>().to_string();
+        let text = output_text(&tools.run("backup", &name));
+        text.contains("is stale").then(|| path(&tools.dir, &name)).ok_or(text)
+    });
+    let node = Node::ready();
+    let restored = node.tool(&["restore", "--from", &backup, "--namespace", "0"]);
+    for text in [output_text(&restored), list(&backup).to_string()] {
+        assert!(text.contains("it may lack the writes of another cluster after"), "{text}");
+    }
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_idle_region_is_not_stale_and_one_from_an_older_copy_is_not_copied() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
