@@ -42,7 +42,7 @@ mod written;
 pub use acknowledged::Acknowledged;
 pub use apply::Options;
 pub use connections::Login;
-pub use new_file::Saved;
+pub use new_file::{Saved, earlier_files};
 pub use nodes::{Nodes, Relay};
 #[cfg(feature = "lab")]
 pub use record::fuzz_target;

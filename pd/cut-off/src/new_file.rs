@@ -78,8 +78,7 @@ impl NewFile {
     pub(super) fn finish(mut self) -> io::Result<Saved> {
         self.out.flush()?;
         self.out.get_ref().sync_all()?;
-        let numbered = (1..NAMES_MAX).map(|number| with_suffix(&self.path, &format!(".{number}")));
-        for name in std::iter::once(self.path.clone()).chain(numbered) {
+        for name in names(&self.path) {
             match self.link(&name) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => continue,
                 result => result?,
@@ -106,6 +105,19 @@ impl Drop for NewFile {
             let _ = std::fs::remove_file(partial);
         }
     }
+}
+
+/// The names that the files for this path get, in order.
+fn names(path: &Path) -> impl Iterator<Item = PathBuf> {
+    let numbered = (1..NAMES_MAX).map(|number| with_suffix(path, &format!(".{number}")));
+    std::iter::once(path.to_owned()).chain(numbered)
+}
+
+/// The files in which earlier saves to this path have left records.
+#[doc(hidden)]
+pub fn earlier_files(path: &Path) -> Vec<PathBuf> {
+    let has_records = |name: &PathBuf| name.metadata().is_ok_and(|it| it.is_file() && it.len() > 0);
+    names(path).filter(has_records).collect()
 }
 
 fn create_new(path: &Path) -> io::Result<File> {

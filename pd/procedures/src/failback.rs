@@ -14,7 +14,7 @@ use flotilla_topology::api::{HomeState, LinkOp, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Action, Defect};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 /// What an operator asks of a failback.
@@ -61,22 +61,47 @@ impl Failback<'_> {
                 );
             }
             report.say("no cluster is waiting for a failback: nothing changes");
+            let names = all.statuses.keys().filter(|id| named.is_none_or(|it| it == **id));
+            name_files(&self.earlier_files(clusters, names.copied()), report);
             return wait_for_homes(clusters, &all, deadline, report).await;
         };
+        let earlier = self.earlier_files(clusters, [cluster]);
         let (out, out_bytes_max) = (self.out, None);
         let rejoin = Rejoin { clusters, cluster, out, out_bytes_max, force: false, deadline };
         rejoin.run(lift_fences(&rejoin, all, report).await?, report).await?;
         if let Some(checks) = self.switch_back {
             switch_back(&rejoin, &namespaces, checks, report).await?;
         }
+        name_files(&earlier, report);
         // A run that saves writes gives the advice for its file.
-        if report.changed && !report.dry_run && report.saved.iter().all(|it| it.records == 0) {
+        let has_advised = !earlier.is_empty() || report.saved.iter().any(|it| it.records > 0);
+        if report.changed && !report.dry_run && !has_advised {
             report.say(
-                "if an earlier run has saved writes, `flotilla cut-off apply FILE --dry-run` shows \
-                 what they would change, and warns of those that were not acknowledged",
+                "if an earlier run has saved writes to another place, `flotilla cut-off apply FILE \
+                 --dry-run` shows what they would change, and warns of those that were not \
+                 acknowledged",
             );
         }
         Ok(())
+    }
+
+    /// The files with records that earlier failbacks of these clusters have saved.
+    fn earlier_files(
+        &self,
+        clusters: &Clusters,
+        of: impl IntoIterator<Item = ClusterId>,
+    ) -> BTreeSet<PathBuf> {
+        let paths = of.into_iter().map(|id| rewind::file_of(&clusters.name(id), self.out));
+        paths.flat_map(|path| flotilla_cut_off::earlier_files(&path)).collect()
+    }
+}
+
+fn name_files(earlier: &BTreeSet<PathBuf>, report: &mut Report) {
+    for file in earlier.iter().map(|path| path.display()) {
+        report.say(format!(
+            "an earlier run has saved writes to {file}: `flotilla cut-off apply {file} --dry-run` \
+             shows which are not applied yet"
+        ));
     }
 }
 

@@ -326,7 +326,9 @@ fn a_region_is_lost_and_returns(survivors: &[&str]) {
     assert_read_only(west.try_call(&["SET", "k", "v"]), "east");
     west.becomes(&["GET", "after"], "failback");
     demo.does(&["status", "--wait", "--timeout", "60s"]);
-    assert_eq!(demo.moves_home(&failback)["changed"], false);
+    let again = demo.moves_home(&failback);
+    let advice = format!("an earlier run has saved writes to {}:", file.display());
+    assert!(again["changed"] == false && again["steps"].to_string().contains(&advice), "{again}");
     demo.stop();
 }
 

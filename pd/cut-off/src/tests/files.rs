@@ -125,6 +125,7 @@ fn an_existing_file_is_never_replaced() {
     }
     assert_eq!(fs::read_to_string(&path).unwrap(), "earlier");
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+    assert_eq!(crate::earlier_files(&path), [path, dir.path().join("cut.jsonl.1")]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use flotilla_topology::features::Feature;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Answer::Warn, Defect};
 use futures::future::try_join_all;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The namespaces that are closed, or ordered to rewind, together. Their commits share fsyncs.
 const NAMESPACES_AT_ONCE: usize = 16;
@@ -124,7 +124,7 @@ pub async fn prepare(
             report.say(format!("warning: in `{namespace}`, `{peer}` {}", reason.defect));
         }
     }
-    let path = rejoin.out.map_or_else(|| format!("cut-off-{name}.jsonl").into(), ToOwned::to_owned);
+    let path = file_of(&name, rejoin.out);
     report.say(format!(
         "`{name}` stops accepting writes in `{}`, saves those that were cut off to {}, and \
          replaces only what differs from its peers",
@@ -158,6 +158,11 @@ pub async fn prepare(
         try_join_all(some.iter().map(|(stale, to)| order(rejoin, stale, to.home))).await?;
     }
     Ok(())
+}
+
+/// Where the cut-off writes of a cluster are saved.
+pub(crate) fn file_of(cluster: &str, out: Option<&Path>) -> PathBuf {
+    out.map_or_else(|| format!("cut-off-{cluster}.jsonl").into(), ToOwned::to_owned)
 }
 
 /// Stops the writes of a namespace in the rejoining cluster.
