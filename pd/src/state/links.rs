@@ -19,7 +19,7 @@ mod rejoin;
 pub use record::{Gone, PeerRecord, merged, mesh_version};
 
 use super::{Done, Refusal, State, refuse};
-use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing};
+use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing, View};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Action;
 use std::collections::BTreeMap;
@@ -228,7 +228,8 @@ impl State {
              `incarnation`: {}",
             self.how_to_return(&name)
         ));
-        lines.push(self.elsewhere(id, "fence it"));
+        let has_fenced = |peer: &PeerCluster| self.view(peer.id, id) == Some(View::Fenced);
+        lines.push(self.elsewhere_unless(id, "fence it", has_fenced));
         Ok(lines)
     }
 
@@ -395,13 +396,25 @@ impl State {
 
     /// The mesh is full, and PD sees its own cluster only.
     fn elsewhere(&self, id: ClusterId, what: &str) -> String {
-        let others = self.durable.present_peers().filter(|peer| peer.id != id);
-        let others: Vec<String> = others.map(|peer| format!("`{}`", peer.name)).collect();
-        match others.is_empty() {
-            true => "no other cluster is linked with this one".to_owned(),
-            false => {
-                format!("{what} at {} too: a PD manages only its own cluster", others.join(", "))
-            }
+        self.elsewhere_unless(id, what, |_| false)
+    }
+
+    /// The same without the clusters that have done it already.
+    fn elsewhere_unless(
+        &self,
+        id: ClusterId,
+        what: &str,
+        has_done: impl Fn(&PeerCluster) -> bool,
+    ) -> String {
+        let others = Vec::from_iter(self.durable.present_peers().filter(|peer| peer.id != id));
+        let due = others.iter().filter(|peer| !has_done(peer));
+        let due = Vec::from_iter(due.map(|peer| format!("`{}`", peer.name)));
+        if others.is_empty() {
+            "no other cluster is linked with this one".to_owned()
+        } else if due.is_empty() {
+            "every other cluster has done the same already".to_owned()
+        } else {
+            format!("{what} at {} too: a PD manages only its own cluster", due.join(", "))
         }
     }
 }

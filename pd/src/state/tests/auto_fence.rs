@@ -349,6 +349,19 @@ fn who_returns_is_live_when_its_merge_is_done_and_not_when_it_begins() {
 }
 
 #[test]
+fn a_fence_is_advised_only_where_it_is_missing() {
+    for (view, advice) in [(View::Counts, "fence it at `west` too"), (View::Fenced, "same already")]
+    {
+        let mut three = Three::new(None);
+        three.north_is_away();
+        three.views[0] = Some(view);
+        three.pass(1);
+        let output = format!("{:?}", three.world.ask(link(LinkOp::Fence)));
+        assert!(output.contains(advice), "{output}");
+    }
+}
+
+#[test]
 fn who_came_after_a_fence_is_named() {
     let mut three = Three::new(None);
     three.north_is_away();
