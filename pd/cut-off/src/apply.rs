@@ -321,11 +321,9 @@ impl Applier<'_> {
     }
 
     fn finish(&mut self, task: &Task, write: &Write) {
+        self.report.unchecked += u64::from(task.is_unchecked);
         match write.left {
-            0 => {
-                self.report.apply(write.kind);
-                self.report.unchecked += u64::from(task.is_unchecked);
-            }
+            0 => self.report.apply(write.kind),
             left => self.skip(task, &Reason::Unmerged(left)),
         }
     }

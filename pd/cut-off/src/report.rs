@@ -16,7 +16,7 @@ pub(super) struct Report {
     deleted: u64,
     reduced: u64,
     merged: u64,
-    /// Those of `applied` that get a value which the home may have deleted.
+    /// The keys, also partly merged ones, that get a value which the home may have deleted.
     pub(super) unchecked: u64,
     pub(super) already_applied: u64,
     /// Those of `already_applied` that have changed afterwards.
@@ -154,8 +154,8 @@ impl Report {
         }
         if unchecked > 0 {
             println!(
-                "{unchecked} of the {applied} get values that a client may have deleted since: the \
-                 home may no longer show that"
+                "keys that get a value which a client may have deleted since: {unchecked}; the home \
+                 may no longer show such a delete"
             );
         }
         if superseded > 0 {

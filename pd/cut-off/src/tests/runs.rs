@@ -152,6 +152,10 @@ fn a_merge_undoes_no_delete_of_the_key_also_once_its_tombstone_is_collected() {
         assert_eq!(merge.decide(), Decision::Skip(Reason::Changed));
         merge.regions.home.collect_alone();
         assert_eq!(merge.decide(), Decision::Skip(Reason::Changed), "{cut_off}");
+        // The manual's way to apply the key anyway.
+        merge.task.saved.records.iter_mut().for_each(|record| record.base = None);
+        assert_eq!(merge.step(None), Next::Finish);
+        assert!(rows_of(&merge.regions.home, b"k").exists(SAVE_MS));
     }
 }
 
