@@ -42,6 +42,7 @@ pub(crate) async fn take_once(
         .flat_map(|it| cluster::groups_of(map, it).into_iter().map(move |group| (*it, group)))
         .collect();
     cluster.check_not_replaced().await?;
+    cluster.probe_idle_links(namespaces).await;
     let condition = |info: &&NamespaceInfo| (info.id, cluster.condition(info));
     let known = cluster.recent_status().into_iter().flat_map(|_| namespaces);
     let conditions = BTreeMap::from_iter(known.map(condition));

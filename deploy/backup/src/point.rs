@@ -218,7 +218,9 @@ fn of_backup(
         warns.then(|| format!("the backup was taken without the namespaces {left_out}")),
     );
     warnings.extend(namespaces.iter().filter_map(Namespace::stale_warning));
-    let since = namespaces.iter().filter_map(|it| it.stale_since_ms.filter(|ms| *ms > 0));
+    // Without a home, a stale copy still has its own later writes.
+    let homed = namespaces.iter().filter(|it| it.home.is_some());
+    let since = homed.filter_map(|it| it.stale_since_ms.filter(|ms| *ms > 0));
     let (current_ms, stale) = (since.fold(at_ms, u64::min), Vec::new());
     Ok(Point {
         id,

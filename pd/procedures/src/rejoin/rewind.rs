@@ -124,7 +124,7 @@ pub async fn prepare(
             report.say(format!("warning: in `{namespace}`, `{peer}` {}", reason.defect));
         }
     }
-    let path = file_of(&name, rejoin.out);
+    let path = file_of(name, rejoin.out);
     report.say(format!(
         "`{name}` stops accepting writes in `{}`, saves those that were cut off to {}, and \
          replaces only what differs from its peers",
