@@ -57,6 +57,8 @@ pub struct Options {
     pub retry_uncertain: bool,
     /// Add the saved elements to keys that have changed since.
     pub merge: bool,
+    /// Also merge into a hash, set or sorted set that is gone.
+    pub recreate: bool,
     /// Also apply the keys that are linked to a skipped one.
     pub independent: bool,
     /// Delete the keys and hash fields whose saved expiry has passed.
@@ -231,7 +233,7 @@ impl Applier<'_> {
         mut tasks: Vec<Task>,
     ) -> anyhow::Result<Vec<(Task, Write)>> {
         let (nodes, mut decided) = (self.nodes, Vec::new());
-        let Options { merge: is_allowed, retry_uncertain, .. } = *self.options;
+        let Options { merge: is_allowed, recreate, retry_uncertain, .. } = *self.options;
         let groups = nodes.groups(self.namespace);
         while let Some(slot) = tasks.first().map(|task| task.slot) {
             let group = groups.iter().find(|group| group.slots.contains(slot));
@@ -255,7 +257,8 @@ impl Applier<'_> {
                     (first.unchecked || logged == Logged::Unknown) && task.saved.creates(&home);
                 let home = &home;
                 let (saved, journal, now_ms) = (&task.saved, &*self.journal, wall_ms());
-                let merge = Merge { saved, home, journal, is_allowed, retry_uncertain, now_ms };
+                let merge =
+                    Merge { saved, home, journal, is_allowed, recreate, retry_uncertain, now_ms };
                 let has_begun = task.last.is_some_and(Entry::has_begun);
                 let decision = match merge.decide(task.last) {
                     Decision::Write(_) if !is_comparable && !has_begun && saved.creates(home) => {

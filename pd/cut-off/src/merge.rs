@@ -17,6 +17,7 @@ pub(super) struct Merge<'a> {
     pub(super) journal: &'a Journal,
     /// Whether `--merge` was given.
     pub(super) is_allowed: bool,
+    pub(super) recreate: bool,
     pub(super) retry_uncertain: bool,
     pub(super) now_ms: u64,
 }
@@ -59,10 +60,13 @@ impl Merge<'_> {
                 _ => left += 1,
             }
         }
+        // Its tombstone may have been collected. A list or a stream is usually just consumed.
+        let is_gone = home.latest() == Hlc::ZERO && !matches!(ty, Some(Type::List | Type::Stream));
         match additions.is_empty() {
             true if left == 0 => Decision::Present(None),
             true if has_begun => Decision::Skip(Reason::Unmerged(left)),
             true => whole,
+            false if is_gone && !self.recreate => Decision::Skip(Reason::Gone),
             false if self.is_allowed => {
                 Decision::Write(Write { left, ..self.write(additions, &current) })
             }
@@ -102,9 +106,7 @@ impl Merge<'_> {
                 row.is_none() && record.pushed_at().is_none_or(|it| it == record.stamp)
             }
             None | Some(Type::String | Type::Hash | Type::Set | Type::SortedSet) => {
-                // A key that has changed and has no row may have had its tombstone collected.
-                self.home.latest() != Hlc::ZERO
-                    && row.is_none_or(|row| row.write_stamps().all(is_known))
+                row.is_none_or(|row| row.write_stamps().all(is_known))
             }
         }
     }

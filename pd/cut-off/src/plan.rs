@@ -16,6 +16,8 @@ use flotilla_topology::stamp::Hlc;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reason {
     Changed,
+    /// A merge would create it, and clients may have deleted it instead of only emptying it.
+    Gone,
     Expired,
     /// It has expired, in part or as a whole, but the home still has what should be gone.
     Outlived {

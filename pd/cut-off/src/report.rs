@@ -32,6 +32,9 @@ pub(super) struct Report {
 fn describe(reason: &Reason) -> (&'static str, String) {
     let (name, detail): (_, &str) = match reason {
         Reason::Changed => ("changed", "it was written or deleted since"),
+        Reason::Gone => {
+            ("changed", "it was emptied or deleted since: --merge --recreate creates it again")
+        }
         Reason::Expired => ("expired", "its expiry has passed"),
         Reason::Outlived { is_changed: false } => (
             "expired",

@@ -55,6 +55,9 @@ struct ApplyArgs {
     /// members that the home has not touched.
     #[arg(long)]
     merge: bool,
+    /// With --merge, also create a hash, set or sorted set that clients have emptied or deleted.
+    #[arg(long, requires = "merge")]
+    recreate: bool,
     /// Also apply keys that one write may have changed together with a skipped key. Half of a move
     /// can lose or duplicate its value.
     #[arg(long)]
@@ -85,6 +88,7 @@ pub fn run(args: &CutOffArgs) -> anyhow::Result<ExitCode> {
         json,
         dry_run,
         retry_uncertain,
+        recreate: args.recreate,
         merge,
         independent,
         delete_expired,

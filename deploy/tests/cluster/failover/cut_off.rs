@@ -137,11 +137,12 @@ fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
     demo.ctl(&["cut", "east", "west"]);
     // The wait separates the delete from the millisecond of the move.
     run(&mut east, "DEL gone; BLPOP none 0.05; LMOVE todo doing LEFT RIGHT");
-    run(&mut east, "XADD x * f a; HSET größe a 1");
+    run(&mut east, "XADD x * f a; HSET größe a 1; SADD left a");
     demo.ctl(&["kill", "east"]);
     demo.ctl(&["heal"]);
     demo.moves_home(&["failover", "--to", "west", "--force"]);
-    run(&mut west, "RPUSH doing job2; XADD x * f b; HSET größe b 2");
+    run(&mut west, "RPUSH doing job2; XADD x * f b; HSET größe b 2; SADD left b; DEL left");
+    demo.has_collected("west");
     demo.ctl(&["restart", "east"]);
     demo.redis("east", 0).becomes(&["HGET", "größe", "a"], "1");
     let file = Path::new(&demo.state).with_file_name("cut-off.jsonl");
@@ -155,13 +156,18 @@ fn a_move_is_skipped_or_merged_whole_and_a_run_is_repeated_after_a_failover() {
     }
     assert_eq!(apply(&demo, &file, &["--dry-run", "--independent"], 8)["deleted"], 2);
     let listed = skipped(&apply(&demo, &file, &[], 8));
-    assert_eq!(listed, "doing changed, größe changed, todo linked, x changed");
+    assert_eq!(listed, "doing changed, größe changed, left changed, todo linked, x changed");
     let reads = "LLEN todo; LRANGE doing 0 -1; XLEN x; HLEN größe";
     assert_eq!(run(&mut east, reads), "1; job2; 1; 1");
     for merged in [3, 0] {
-        let result = apply(&demo, &file, &["--merge"], 0);
+        let result = apply(&demo, &file, &["--merge"], 8);
         assert_eq!([&result["merged"], &result["unchecked"]], [merged; 2]);
+        assert_eq!(skipped(&result), "left changed");
         assert_eq!(run(&mut demo.redis("west", 0), reads), "0; job2 job1; 2; 2");
+    }
+    for merged in [1, 0] {
+        assert_eq!(apply(&demo, &file, &["--merge", "--recreate"], 0)["merged"], merged);
+        assert_eq!(run(&mut east, "SREM left a"), merged.to_string());
     }
 
     std::fs::write(&file, "").unwrap();

@@ -69,6 +69,7 @@ struct Run {
     regions: Regions,
     journal: Journal,
     task: Task,
+    recreate: bool,
 }
 
 impl Run {
@@ -76,14 +77,22 @@ impl Run {
         let (mut regions, journal) = (Regions::new(shared, cut_off), Journal::default());
         let task = Task::new(0, parsed(&regions.records_of(b"k")), Slot(0), &journal);
         run(&mut regions.home, later);
-        Run { regions, journal, task }
+        Run { regions, journal, task, recreate: false }
     }
 
     fn decide(&self) -> Decision {
         let (saved, journal) = (&self.task.saved, &self.journal);
         let home = &rows_of(&self.regions.home, b"k");
-        Merge { saved, home, journal, is_allowed: true, retry_uncertain: false, now_ms: SAVE_MS }
-            .decide(self.task.last)
+        Merge {
+            saved,
+            home,
+            journal,
+            is_allowed: true,
+            recreate: self.recreate,
+            retry_uncertain: false,
+            now_ms: SAVE_MS,
+        }
+        .decide(self.task.last)
     }
 
     fn write(&self) -> Write {
@@ -151,11 +160,13 @@ fn a_merge_undoes_no_delete_of_the_key_also_once_its_tombstone_is_collected() {
         let mut merge = Run::new(shared, cut_off, "DEL k");
         assert_eq!(merge.decide(), Decision::Skip(Reason::Changed));
         merge.regions.home.collect_alone();
-        assert_eq!(merge.decide(), Decision::Skip(Reason::Changed), "{cut_off}");
-        // The manual's way to apply the key anyway.
-        merge.task.saved.records.iter_mut().for_each(|record| record.base = None);
+        assert_eq!(merge.decide(), Decision::Skip(Reason::Gone), "{cut_off}");
+        merge.recreate = true;
         assert_eq!(merge.step(None), Next::Finish);
         assert!(rows_of(&merge.regions.home, b"k").exists(SAVE_MS));
+        run(&mut merge.regions.home, "DEL k");
+        merge.regions.home.collect_alone();
+        assert_eq!(merge.decide(), Decision::Present(None), "{cut_off}");
     }
 }
 
