@@ -119,3 +119,26 @@ fn recover_rejoins_a_fenced_cluster_unless_it_has_keys_without_a_home() {
     demo.verify_equal();
     demo.stop();
 }
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn a_rejoin_that_must_fence_an_older_copy_warns_and_is_left_to_the_operator() {
+    let _machine = light();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1", "--rtt", "10ms"]);
+    demo.copy_west();
+    demo.restart_west().call(&["SET", "lost-by-west", "v"]);
+    demo.redis("east", 0).becomes(&["GET", "lost-by-west"], "v");
+    demo.ctl(&["kill", "east"]);
+    demo.restore_west();
+    demo.restart_west();
+    demo.does(&["link", "fence", "east", "--cluster", "west", "--force"]);
+    demo.ctl(&["restart", "east"]);
+    demo.refuses(&["link", "rejoin", "east"], "it is `west` that must rejoin");
+    demo.refuses(&["recover", "--yes"], "may not survive the rejoin");
+    let rejoined = output_text(&demo.tool(&["link", "rejoin", "west"]));
+    for words in ["may not survive the rejoin", "`west` is fenced: logs", "has rejoined"] {
+        assert!(rejoined.contains(words), "{rejoined}");
+    }
+    demo.redis("west", 0).becomes(&["GET", "lost-by-west"], "v");
+    demo.stop();
+}

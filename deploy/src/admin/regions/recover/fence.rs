@@ -8,7 +8,7 @@ use anyhow::Context;
 use flotilla_backup::restore;
 use flotilla_procedures::clusters::Clusters;
 use flotilla_procedures::report::Report;
-use flotilla_topology::api::Status;
+use flotilla_topology::api::{Standing, Status};
 use flotilla_topology::database::join_names;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::Regions;
@@ -31,7 +31,14 @@ pub async fn warn(clusters: &Clusters, returning: Option<ClusterId>, report: &mu
     let statuses = Vec::from_iter(clusters.ask_all().await.statuses.into_values());
     for own in &statuses {
         let id = own.map.cluster;
-        if returning.is_none_or(|it| it == id) && statuses.iter().any(|it| it.has_fenced(id)) {
+        // The rejoin of an older copy begins with a fence if its peer's rejoin waits for it.
+        let will_fence = |peer: &Status| {
+            let standing = own.map.peer(peer.map.cluster).map(|it| it.standing);
+            standing == Some(Standing::Returning) && own.must_rejoin(peer)
+        };
+        if returning.is_none_or(|it| it == id)
+            && statuses.iter().any(|it| it.has_fenced(id) || will_fence(it))
+        {
             match at_risk(clusters, &statuses, &own.map.name).await {
                 Ok(names) if names.is_empty() => {}
                 Ok(names) => report.say(format!("warning: {}", risk(names))),
