@@ -122,8 +122,13 @@ impl Model {
         during: RangeInclusive<u64>,
     ) -> Option<usize> {
         let progress = self.pairs[pair].progress(region, seen)?;
+        // A rewind to an older copy brings an earlier state back, which proves no destroyed write.
+        let may_be_rewound = self.mode == Mode::Home
+            && !self.losses.is_empty()
+            && (0..progress).any(|writes| self.pairs[pair].state(writes) == seen);
         if self.is_intact(region, &during) {
-            for write in &mut self.pairs[pair].writes[..progress] {
+            let writes = self.pairs[pair].writes[..progress].iter_mut();
+            for write in writes.take_while(|it| !(may_be_rewound && it.copies.is_empty())) {
                 write.copies.entry(region).or_insert(*during.end());
             }
         }

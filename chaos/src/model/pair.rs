@@ -3,7 +3,7 @@
 
 use super::choice::Change;
 use super::comparison::Exemption;
-use super::value::{Action, Op, State, Type, after};
+use super::value::{Action, Expiry, Op, State, Type, after};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A region's index in its namespace.
@@ -119,7 +119,9 @@ impl Pair {
                 if collected(write) {
                     forms.extend(self.without_tombstone(index, op));
                 }
-                states.iter().flat_map(|it| forms.iter().map(|ops| after(ops, it))).collect()
+                let whole = states.iter().flat_map(|it| forms.iter().map(|ops| after(ops, it)));
+                let over = states.iter().filter(|_| collected(write));
+                whole.chain(over.filter_map(|it| op.over_target(it))).collect()
             });
             if !write.is_acknowledged || optional(write) {
                 states.extend(before);
@@ -129,9 +131,9 @@ impl Pair {
     }
 
     /// What may be left of a command of the write `index` if its tombstone is lost. The increments
-    /// that a `SET` had replaced then add to its value.
+    /// that a `SET` had replaced then add to its value, and the expiry that it had removed applies.
     fn without_tombstone(&self, index: usize, op: &Op) -> Vec<Vec<Op>> {
-        let Action::Set(..) = op.action else {
+        let Action::Set(value, expiry) = &op.action else {
             return Vec::from_iter(op.action.removes().then(Vec::new));
         };
         let counts =
@@ -139,7 +141,13 @@ impl Pair {
         let earlier = self.writes[..index].iter().flat_map(|it| &it.change.ops);
         let earlier = Vec::from_iter(earlier.filter(counts).cloned());
         let runs = (1..=earlier.len()).flat_map(|length| earlier.windows(length));
-        runs.map(|run| [std::slice::from_ref(op), run].concat()).collect()
+        let mut sets = vec![op.clone()];
+        if *expiry == Some(Expiry::Never) {
+            sets.push(Op { key: op.key, action: Action::Set(value.clone(), None) });
+        }
+        let runs = runs.chain([&[][..]]);
+        runs.flat_map(|run| sets.iter().map(|set| [std::slice::from_ref(set), run].concat()))
+            .collect()
     }
 
     /// The exemption that each key needs, or `None` if no exemption explains `seen`.

@@ -272,6 +272,37 @@ fn data_that_reappears_may_stand_beside_what_the_same_write_has_added() {
 }
 
 #[test]
+fn a_lost_tombstone_leaves_an_expiry_or_the_elements_of_a_renames_target() {
+    let set = |value: &str, expiry| Action::Set(value.into(), Some(expiry));
+    let member = |key, name| Op { key, action: put(Type::Set, name) };
+    let rename = Op { key: 0, action: Action::Rename };
+    for (first, last, seen) in [
+        (ops(&[set("1", LATER)]), ops(&[set("2", Expiry::Never)]), ops(&[set("2", LATER)])),
+        (vec![member(0, "a"), member(1, "b")], vec![rename], vec![member(1, "a"), member(1, "b")]),
+    ] {
+        let mut run = Run::with(Mode::NoHome, &[]);
+        for (ops, region) in [(first, EAST), (last, WEST)] {
+            let now_ms = run.tick();
+            run.model.pairs[0].send(Change { ops, merges: false }, region, now_ms);
+            run.model.finish(0, ACKNOWLEDGED, now_ms);
+        }
+        let seen = after(&seen, &[None, None]);
+        assert_eq!(run.judge(&seen, &[]), None);
+        run.model.fence_each_other(WEST);
+        assert_eq!(run.judge(&seen, &[]), Some(vec![Exemption::CollectedDelete]));
+    }
+}
+
+#[test]
+fn a_region_that_was_rewound_to_before_a_key_does_not_show_its_destroyed_delete() {
+    let mut run = Run::with(Mode::Home, &[add(1)]);
+    run.write(WEST, &[Action::Delete], ACKNOWLEDGED);
+    run.wipe(WEST);
+    run.show(EAST, 0);
+    assert_eq!(run.judge(&run.state(1), &[]), Some(vec![Exemption::Destroyed]));
+}
+
+#[test]
 fn a_third_region_does_not_write_after_a_write_that_another_one_hides() {
     let mut run = Run::with(Mode::NoHome, &[add(1)]);
     run.write(EAST, &[add(2)], ACKNOWLEDGED);

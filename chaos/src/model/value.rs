@@ -141,6 +141,20 @@ impl Op {
             || matches!(self.action, Action::MoveFirst | Action::MoveMember(_) | Action::Rename)
     }
 
+    /// The state after a `RENAME` whose target has lost its tombstone, and so keeps its elements.
+    pub fn over_target(&self, before: &State) -> Option<State> {
+        let old = before[1 - self.key].as_ref().filter(|_| self.action == Action::Rename)?;
+        let mut state = after(std::slice::from_ref(self), before);
+        let target = existing(&mut state[1 - self.key], old.ty)?;
+        for item in &old.items {
+            if target.position(&item.name).is_none() {
+                target.entry(&item.name).clone_from(item);
+            }
+        }
+        target.expires_ms = target.expires_ms.or(old.expires_ms);
+        Some(state)
+    }
+
     /// A command that Redis would refuse, as for a wrong type, changes nothing.
     pub fn apply(&self, state: &mut State) {
         let [first, second] = state;

@@ -102,6 +102,8 @@ pub(super) struct History {
     pub renewed: bool,
     /// A command that moves homes has run.
     pub moved_by_operator: bool,
+    /// The last command with a timeout has advised a longer one.
+    pub needs_longer_timeout: bool,
 }
 
 impl History {

@@ -16,6 +16,9 @@ pub(super) const TIMED_OUT: i32 = 5;
 const NO_ANSWER_YET: i32 = 6;
 /// The `--timeout` of the commands that wait.
 const TIMEOUT: &str = "20s";
+/// A rejoin that times out with these words loses its progress, so the same timeout may never do.
+const ADVISES_LONGER: &str = "again with a longer --timeout";
+const LONGER_TIMEOUT: &str = "45s";
 /// It may take several steps, and waits for a steady status before each.
 pub(super) const RECOVER: &str = "recover --yes --timeout 30s";
 /// A command that runs for longer has ignored its timeout.
@@ -62,9 +65,13 @@ impl Drill<'_> {
 
     /// Runs and logs a command. A usage error or a panic is an error.
     pub(super) async fn command(&self, line: &str, interrupt: impl Future) -> Result<Output> {
+        let timeout = match self.history.borrow().needs_longer_timeout {
+            true => LONGER_TIMEOUT,
+            false => TIMEOUT,
+        };
         let line = match line {
-            _ if moves_homes(line) => format!("{line} --timeout {TIMEOUT} --json"),
-            _ if line.starts_with("link rejoin") => format!("{line} --timeout {TIMEOUT}"),
+            _ if moves_homes(line) => format!("{line} --timeout {timeout} --json"),
+            _ if line.starts_with("link rejoin") => format!("{line} --timeout {timeout}"),
             _ => line.to_owned(),
         };
         self.log(format!("$ flotilla {line}"));
@@ -78,6 +85,10 @@ impl Drill<'_> {
         let quoted: String = text.lines().flat_map(|it| ["\n                | ", it]).collect();
         self.log(format!("{} of `{line}`{quoted}", output.status));
         self.record_namespace_change(&line, began)?;
+        self.note_release(&line, &text);
+        if line.contains("--timeout") {
+            self.history.borrow_mut().needs_longer_timeout = text.contains(ADVISES_LONGER);
+        }
         let ordinary = [0, REFUSED, CANNOT_CONNECT, TIMED_OUT, NO_ANSWER_YET];
         let is_ordinary = output.status.code().is_none_or(|code| ordinary.contains(&code));
         ensure!(is_ordinary, "`{line}` ended with {}", output.status);

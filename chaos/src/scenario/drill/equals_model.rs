@@ -110,6 +110,16 @@ impl Drill<'_> {
         }
     }
 
+    /// Tells the model of the fence with which the rejoin of an older copy releases a peer that it
+    /// had fenced. That fence lasts too briefly for [`Drill::watch_fences`].
+    pub(super) fn note_release(&self, line: &str, output: &str) {
+        if let Some(region) = line.strip_prefix("link rejoin ").and_then(|it| it.split(' ').next())
+            && output.contains(&format!("`{region}` is fenced: logs"))
+        {
+            self.workloads().for_each(|it| it.note_mutual_fence(region));
+        }
+    }
+
     /// Retires some keys, and wakes others up. It takes no time, so the steps keep their timing.
     pub(super) fn end_phase(&self) {
         self.workloads().for_each(Workload::end_phase);
