@@ -368,10 +368,12 @@ impl Leader {
                         known => {
                             let cursors = cursor::read_view(&view)?;
                             let set = set.after(known.clone(), &cursors);
-                            incomplete::stop_waiting_for(&mut view, moment, &set.fenced)?;
+                            let known = known.unwrap_or_default();
+                            // A paused peer is removed without a fence.
+                            let gone = &(&known.live - &set.live) | &set.fenced;
+                            incomplete::stop_waiting_for(&mut view, moment, &gone)?;
                             view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
-                            let earlier = (&known.unwrap_or_default(), &cursors);
-                            follow_accepted_loss(&mut view, &context, earlier)?;
+                            follow_accepted_loss(&mut view, &context, (&known, &cursors))?;
                             set
                         }
                     };

@@ -209,8 +209,8 @@ fn inherit(
     Ok(())
 }
 
-/// Starts the refill again if a peer is fenced or cut off before it has sent its part. The next
-/// full syncs record which of its writes the other peers lack (see `lost_histories`).
+/// Starts the refill again if a peer is fenced, removed or cut off before it has sent its part. The
+/// next full syncs record which of its writes the other peers lack (see `lost_histories`).
 pub(crate) fn stop_waiting_for(
     view: &mut View<'_>,
     moment: Moment,

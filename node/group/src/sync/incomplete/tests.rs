@@ -700,6 +700,35 @@ fn a_group_does_not_vouch_for_slots_that_its_source_has_lost_too() {
 }
 
 #[test]
+fn two_copies_with_the_same_holes_vouch_for_a_third_cluster_once_it_has_sent_its_writes() {
+    fn holed(peer: u8) -> SyncSnapshotMeta {
+        SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(peer, 1500) }
+    }
+    let is_whole: fn(&mut Solo) = |solo| full_sync(solo, between_peers(2, 1500), |_| ());
+    let has_holes: fn(&mut Solo) = |solo| full_sync(solo, holed(2), |_| ());
+    let is_fenced: fn(&mut Solo) = |solo| {
+        solo.set_peers(3, &[3], &[2, 4]);
+        full_sync(solo, holed(3), |_| ());
+    };
+    let is_removed: fn(&mut Solo) = |solo| {
+        solo.set_peers(3, &[3], &[4]);
+        assert!(is_incomplete(solo));
+        full_sync(solo, holed(3), |_| ());
+    };
+    for (third, is_skipped) in
+        [(is_whole, false), (has_holes, true), (is_fenced, true), (is_removed, true)]
+    {
+        let mut solo = having([1500, 1500]);
+        solo.set_peers(2, &[2, 3], &[4]);
+        lose(&mut solo, &[HOLE]);
+        full_sync(&mut solo, holed(3), |_| ());
+        third(&mut solo);
+        assert!(!is_incomplete(&solo));
+        assert_eq!(skips(&solo, [1000]), [is_skipped]);
+    }
+}
+
+#[test]
 fn a_lagging_group_does_not_vouch_for_the_holes_of_the_watermark_that_it_takes_over() {
     let mut solo = having([1200, 1500]);
     solo.set_peers(2, &[3], &[2]);

@@ -99,6 +99,8 @@ pub(super) fn entries(
         let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
         *end = it.closed.hlc.max(*end);
     }
+    // A live third cluster sends its own writes, or its holes or its fence bring the entry later.
+    ends.retain(|cluster, _| fenced.contains(cluster) || !set.live.contains(cluster));
     ends.extend([(ours.cluster, now), (theirs.cluster, now)]);
     let in_both = |hole| theirs.holes.iter().filter_map(move |it| it.common(hole));
     let shared = Vec::from_iter(ours.holes.iter().flat_map(in_both));
