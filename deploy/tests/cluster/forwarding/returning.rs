@@ -22,14 +22,18 @@ fn writes(output: &str) -> Vec<[&str; 3]> {
     lines.filter_map(|line| words(line.strip_prefix("wrote ")?).try_into().ok()).collect()
 }
 
+/// When a program began to write this key, in Unix milliseconds.
+fn began_ms(key: &str) -> u64 {
+    key.split_once(':').and_then(|(_, ms)| ms.parse().ok()).expect(key)
+}
+
 /// Waits until each program has read `value`, and has written since this call.
 fn await_service(programs: &[Program], value: &str) {
     let since_ms = wall_ms();
     for program in programs {
         eventually(&format!("the program reads `{value}` and writes"), || {
             let output = program.output();
-            let time = |key: &str| key.split_once(':')?.1.parse::<u64>().ok();
-            let has_written = writes(&output).last().and_then(|it| time(it[0])) >= Some(since_ms);
+            let has_written = writes(&output).last().is_some_and(|it| began_ms(it[0]) >= since_ms);
             ensure(has_written && output.contains(&format!("read {value}\n")), output)
         });
     }
@@ -74,7 +78,8 @@ fn default_clients_are_served_soon_after_a_cut_and_after_a_wipe() {
     demo.is_protected("east");
 
     demo.ctl(&words("isolate east"));
-    demo.kill_region("east").iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    let (dirs, killed_ms) = (demo.kill_region("east"), wall_ms());
+    dirs.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     demo.ctl(&words("restart east"));
     heal_and_serve(&demo, &programs, "after-wipe");
     for node in ["east-n1", "east-n2"] {
@@ -95,8 +100,12 @@ fn default_clients_are_served_soon_after_a_cut_and_after_a_wipe() {
     let mut west = connect(&demo, "west");
     for output in &outputs {
         assert!(!output.contains("read null") && !output.contains("read None"), "{output}");
-        for [key, count, read] in writes(output) {
-            assert_eq!([count, read, &west.call(&format!("GET {key}"))], ["1"; 3], "{key}");
+        let writes = writes(output);
+        // Both clients resend the write whose reply died with their node, as they do with Redis.
+        let in_flight = writes.iter().map(|it| it[0]).rfind(|key| began_ms(key) <= killed_ms);
+        for [key, count, read] in writes {
+            let expected = if Some(key) == in_flight && count == "2" { "2" } else { "1" };
+            assert_eq!([count, read, &west.call(&format!("GET {key}"))], [expected; 3], "{key}");
         }
     }
     demo.stop();
