@@ -188,9 +188,11 @@ pub(crate) fn owe_again(
     slots: SlotRange,
 ) -> io::Result<()> {
     let Some(mut state) = IncarnationState::read(view)? else { return Ok(()) };
-    if LiveSet::read(view)?.is_some_and(|set| set.live.contains(&cluster)) {
+    if let Some(slots) = slots.common(&context.slots)
+        && LiveSet::read(view)?.is_some_and(|set| set.live.contains(&cluster))
+    {
         let owed = state.owed.entry(cluster).or_default();
-        *owed = incomplete::union(owed, slots.common(&context.slots).as_slice());
+        *owed = incomplete::union(owed, &[slots]);
         state.write(view);
     }
     Ok(())

@@ -151,7 +151,14 @@ pub(super) fn accept(
             receipts::forget(view, source)?;
             if is_other(source) && !live_set::has_ended(view, origin)? {
                 // An earlier source may have finished here, and its log has undone writes too.
-                incarnation::owe_again(view, context, origin.cluster, cursor.slots)?;
+                // A child that keeps its cursor would never send its slots again.
+                let mut own = vec![cursor.slots];
+                for child in cursor::successors(view, source, cursor.slots)?.values() {
+                    cursor::take_slots(&mut own, child.slots);
+                }
+                for slots in own {
+                    incarnation::owe_again(view, context, origin.cluster, slots)?;
+                }
             }
         }
     }

@@ -180,6 +180,42 @@ fn the_next_source_of_a_rewind_voids_what_the_first_one_has_sent() {
 }
 
 #[test]
+fn the_next_source_of_a_rewind_voids_no_child_for_the_cursor_of_its_parent() {
+    let mut solo = having([1500, 1500]);
+    solo.assign(1, 2);
+    rewind_from(&mut solo, &[2, 3]);
+    let [finished, holed] = [0, 1].map(|part| {
+        let mut row = HomeRow::new(statement(2), HOME.incarnation);
+        (row.open_in, row.discarded_ms) = (Some(HOME.incarnation), 1);
+        let (group, slots) = (GroupId(part + 11), SlotRange::partition(part, 2));
+        SyncSnapshotMeta { group, slots, home: Some(Box::new(row)), ..between_peers(2, 1500) }
+    });
+    full_sync(&mut solo, finished.clone(), |_| ());
+    let unfinished = holed.slots;
+    full_sync(&mut solo, SyncSnapshotMeta { holes: Some(Vec::new()), ..holed }, |_| ());
+    // Cluster 3 lags behind the parent, but has had a full sync from the first child.
+    let mut next = between_peers(3, 1200);
+    let SyncSnapshotMeta { origin, group, slots, closed, .. } = finished;
+    next.heard.push(SourceWatermark { origin, group, slots, closed });
+    full_sync(&mut solo, next, |_| ());
+    assert_eq!(owed(&solo), [(ClusterId(2), vec![unfinished])].into());
+}
+
+#[test]
+fn a_rejoin_owes_no_full_sync_for_the_slots_of_another_group() {
+    let mut solo = with_home(2);
+    rewind_from(&mut solo, &[]);
+    let context = GroupContext { slots: SlotRange::partition(0, 2), ..*solo.context };
+    let mut overlay = Overlay::new();
+    let view = &mut View::new(&solo.rows, &mut overlay);
+    for (part, has_rejoined) in [(1, true), (0, false)] {
+        let slots = SlotRange::partition(part, 2);
+        incarnation::owe_again(view, &context, ClusterId(2), slots).unwrap();
+        assert_eq!(incarnation::has_rejoined(view).unwrap(), has_rejoined);
+    }
+}
+
+#[test]
 fn a_rewind_does_not_wait_for_a_cluster_that_was_fenced_when_it_began() {
     let mut solo = having([1500, 1500]);
     solo.assign(1, 3);
