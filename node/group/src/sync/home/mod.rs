@@ -58,7 +58,7 @@ use crate::context::GroupContext;
 use crate::proposer::Proposer;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{incarnation, incomplete, reconcile};
+use crate::sync::{incarnation, incomplete, lost_histories, reconcile};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
@@ -329,8 +329,11 @@ pub(crate) fn accept_loss(
     context: &GroupContext,
     moment: Moment,
 ) -> io::Result<()> {
-    if incomplete::Mark::read(view)?.is_some() && moment.level.has(Feature::RefillTombstones) {
+    if let Some(mark) = incomplete::Mark::read(view)?
+        && moment.level.has(Feature::RefillTombstones)
+    {
         LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
+        lost_histories::accept_loss(view, context, moment.now, &mark)?;
     }
     incomplete::clear(view);
     settle(view, context, moment, None)

@@ -62,6 +62,11 @@ pub fn union(some: &[SlotRange], others: &[SlotRange]) -> Vec<SlotRange> {
     all
 }
 
+/// The slots that are in both lists.
+pub(crate) fn intersection(some: &[SlotRange], others: &[SlotRange]) -> Vec<SlotRange> {
+    some.iter().flat_map(|one| others.iter().filter_map(|it| it.common(one))).collect()
+}
+
 /// What a replica lacks, by its group's mark and by a note that no entry has replaced yet.
 pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
     // In this order, because the entry that replaces the note may be applied between the reads.
@@ -131,9 +136,7 @@ impl Mark {
 
     /// The holes that no peer has sent its rows of yet.
     pub(crate) fn unfilled(&self) -> Vec<SlotRange> {
-        self.owed.values().fold(self.holes.clone(), |holes, owed| {
-            holes.iter().flat_map(|hole| owed.iter().filter_map(|it| it.common(hole))).collect()
-        })
+        self.owed.values().fold(self.holes.clone(), |holes, owed| intersection(&holes, owed))
     }
 
     fn is_refilled_by(&self, peer: ClusterId) -> bool {

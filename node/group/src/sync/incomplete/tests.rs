@@ -751,9 +751,13 @@ fn two_copies_with_the_same_holes_vouch_for_a_third_cluster_once_it_has_sent_its
         assert!(is_incomplete(solo));
         full_sync(solo, holed(3), |_| ());
     };
-    for (third, is_skipped) in
-        [(is_whole, false), (has_holes, true), (is_fenced, true), (is_removed, true)]
-    {
+    let is_given_up: fn(&mut Solo) = |solo| notify(solo, Notice::AcceptLoss);
+    let is_fenced_by_force: fn(&mut Solo) = |solo| {
+        solo.set_peers(3, &[3], &[2, 4]);
+        notify(solo, Notice::AcceptLoss);
+    };
+    let lacking = [has_holes, is_fenced, is_removed, is_given_up, is_fenced_by_force];
+    for (third, is_skipped) in lacking.map(|it| (it, true)).into_iter().chain([(is_whole, false)]) {
         let mut solo = having([1500, 1500]);
         solo.set_peers(2, &[2, 3], &[4]);
         lose(&mut solo, &[HOLE]);
@@ -762,6 +766,21 @@ fn two_copies_with_the_same_holes_vouch_for_a_third_cluster_once_it_has_sent_its
         assert!(!is_incomplete(&solo));
         assert_eq!(skips(&solo, [1000]), [is_skipped]);
     }
+}
+
+#[test]
+fn an_accepted_loss_lists_no_writes_of_a_third_cluster_that_has_sent_them() {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[2, 3, 5], &[4]);
+    lose(&mut solo, &[HOLE]);
+    solo.assign(1, 1);
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(3, 1500) };
+    full_sync(&mut solo, holed, |_| ());
+    full_sync(&mut solo, between_peers(2, 1500), |_| ());
+    assert!(is_incomplete(&solo), "cluster 5 has sent nothing");
+    notify(&mut solo, Notice::AcceptLoss);
+    assert!(!is_incomplete(&solo));
+    assert_eq!(skips(&solo, [1000]), [false]);
 }
 
 #[test]

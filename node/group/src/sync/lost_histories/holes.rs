@@ -1,16 +1,19 @@
-//! The entries that a full sync adds for the holes of its two copies: rules 6 to 8.
+//! The entries for the holes of incomplete copies: rules 6 to 8.
 
-use super::{LostHistory, Merged, after};
+use super::{LostHistories, LostHistory, Merged, after};
 use crate::context::GroupContext;
 use crate::sync::cursor;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::HomeRow;
+use crate::sync::incomplete::{Mark, intersection};
 use crate::sync::live_set::LiveSet;
 use crate::sync::rollback_detection::Gap;
+use flotilla_model::view::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
 use std::collections::BTreeMap;
+use std::io;
 
 /// One of the two copies, with its holes in the slots that both have.
 struct Side<'a> {
@@ -46,6 +49,20 @@ impl Side<'_> {
     }
 }
 
+fn through(end: Hlc) -> Gap {
+    Gap { after: Hlc::ZERO, before: after(end) }
+}
+
+/// The latest of these watermarks for each cluster that has written.
+fn latest<'a>(heard: impl Iterator<Item = &'a SourceWatermark>) -> BTreeMap<ClusterId, Hlc> {
+    let mut ends = BTreeMap::new();
+    for it in heard.filter(|it| it.closed.hlc > Hlc::ZERO) {
+        let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
+        *end = it.closed.hlc.max(*end);
+    }
+    ends
+}
+
 /// The writes that only a fenced cluster may still have. The other rules shorten these entries.
 pub(super) fn entries(
     context: &GroupContext,
@@ -72,7 +89,6 @@ pub(super) fn entries(
     let mut add = |cluster, holes: &[SlotRange], gap| {
         all.extend(holes.iter().map(|&slots| LostHistory { cluster, slots, gap }));
     };
-    let through = |end| Gap { after: Hlc::ZERO, before: after(end) };
     // A group drops an entry of its own writes once all peers have reported a later watermark.
     // The fenced one may have reported a later one than that of the source's last write.
     let now = now.max(cut.closed.hlc);
@@ -94,16 +110,11 @@ pub(super) fn entries(
     add(theirs.cluster, &theirs.holes_ahead(&written, &ours), through(now));
 
     // Rule 7. The watermark of a cluster that is away does not advance, and could never pass `now`.
-    let mut ends = BTreeMap::new();
-    for it in ours.heard.iter().chain(theirs.heard).filter(|it| it.closed.hlc > Hlc::ZERO) {
-        let end = ends.entry(it.origin.cluster).or_insert(Hlc::ZERO);
-        *end = it.closed.hlc.max(*end);
-    }
+    let mut ends = latest(ours.heard.iter().chain(theirs.heard));
     // A live third cluster sends its own writes, or its holes or its fence bring the entry later.
     ends.retain(|cluster, _| fenced.contains(cluster) || !set.live.contains(cluster));
     ends.extend([(ours.cluster, now), (theirs.cluster, now)]);
-    let in_both = |hole| theirs.holes.iter().filter_map(move |it| it.common(hole));
-    let shared = Vec::from_iter(ours.holes.iter().flat_map(in_both));
+    let shared = intersection(&ours.holes, &theirs.holes);
     ends.into_iter().for_each(|(cluster, end)| add(cluster, &shared, through(end)));
 
     // Rule 8.
@@ -113,4 +124,29 @@ pub(super) fn entries(
         }
     }
     all
+}
+
+/// Completes rule 7 for a group that stops waiting for its refill: where the rule has listed all of
+/// the group's own writes, it lists those of each cluster that has not sent its rows.
+pub(crate) fn accept_loss(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    now: Hlc,
+    mark: &Mark,
+) -> io::Result<()> {
+    let (stored, mut row) = (LostHistories::stored(view)?, LostHistories::read(view)?);
+    let listed = Vec::from_iter(row.all.iter().copied().filter(|it| it.gap.after == Hlc::ZERO));
+    let slots_of =
+        |cluster| listed.iter().filter(move |it| it.cluster == cluster).map(|it| it.slots);
+    let shared = intersection(&Vec::from_iter(slots_of(context.origin.cluster)), &mark.holes);
+    for (cluster, end) in latest(SourceWatermark::of(&cursor::read_view(view)?).iter()) {
+        let mut unlisted = intersection(&shared, mark.owed.get(&cluster).unwrap_or(&shared));
+        slots_of(cluster).for_each(|slots| _ = cursor::take_slots(&mut unlisted, slots));
+        for slots in unlisted {
+            row.add(LostHistory { cluster, slots, gap: through(end) });
+            row.garbage_kept_until = row.garbage_kept_until.max(Some(now));
+        }
+    }
+    row.replace(view, context.group, &stored);
+    Ok(())
 }

@@ -21,7 +21,7 @@
 //!    the other in the writes of a fenced or removed cluster, or in those of the source. Only the
 //!    fenced cluster may still have the writes in between.
 //! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
-//!    that any cluster but a live third one has written there.
+//!    that any cluster but a live third one has written there. An accepted loss adds the rest.
 //! 8. It also adds one for the source's holes if the group has lost its own writes there.
 //! 9. An entry stays while only a peer has fenced its cluster, whatever the peers have reported: a
 //!    peer may have lost the end of its log since.
@@ -50,6 +50,7 @@ mod holes;
 mod tests;
 
 pub(crate) use caught_up::{mark_unlisted_loss, note_batch};
+pub(crate) use holes::accept_loss;
 
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
