@@ -1,4 +1,5 @@
 //! Starts demos and nodes, runs commands, sends Redis requests, and waits for conditions.
+//! Tests use free ports and temporary directories.
 //!
 //! A panic or an unplanned exit of any process that was started here fails the test.
 //!
