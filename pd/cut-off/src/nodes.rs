@@ -3,9 +3,10 @@
 use super::key::KeyRows;
 use anyhow::{Context, bail};
 use bytes::Bytes;
-use flotilla_base::codec::Decoder;
+use flotilla_base::codec::{Decoder, WireValue};
 use flotilla_client::exit::{self, Exit};
 use flotilla_client::leader::{ask_leader, read_answer};
+use flotilla_client::poll::{Polled, poll_until};
 use flotilla_group::sync::full::changes::{
     Basis, ChangedKeys, ChangesAnswer, ChangesRequest, Next, Page, Query,
 };
@@ -25,13 +26,16 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::Stamp;
 use futures::future::BoxFuture;
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The longest wait for one answer of a node.
 const DEADLINE: Duration = Duration::from_secs(60);
 /// The pause between requests to a replica that is finishing a large command, and their number.
 const INSTALLING_PAUSE: Duration = Duration::from_millis(500);
 const INSTALLING_TRIES_MAX: usize = 600;
+/// The pause between searches for a group's leader, and how long they are repeated.
+const ELECTION_PAUSE: Duration = Duration::from_millis(250);
+const ELECTION_WAIT: Duration = Duration::from_secs(5);
 /// The approximate bytes of the keys that one request names.
 const REQUEST_KEY_BYTES_MAX: usize = 256 << 10;
 const UNEXPECTED: &str = "unexpected response from a node: check that it runs the same version";
@@ -120,7 +124,7 @@ impl<'a> Nodes<'a> {
             async move { call.context("it is down")?.await }
         };
         let replicas = Vec::from_iter(self.replicas(group).map(|(node, _)| node.clone()));
-        match ask_leader(&replicas, send).await {
+        match await_leader(&replicas, send).await {
             Ok(history) => Ok(Some(history)),
             Err(reason) => {
                 bail!("cannot query group {} of `{}`: {reason}", group.id, self.map.name)
@@ -175,6 +179,17 @@ impl<'a> Nodes<'a> {
         }
         bail!("cannot read group {} of `{}`: {last}", group.id, self.map.name)
     }
+}
+
+/// As [`ask_leader`], but waits for an election. PD moves many leaders soon after a cluster starts.
+async fn await_leader<T: WireValue, F: Future<Output = anyhow::Result<Bytes>>>(
+    replicas: &[String],
+    mut send: impl FnMut(String) -> F,
+) -> anyhow::Result<T> {
+    let search = async || {
+        Ok(ask_leader(replicas, &mut send).await.map_or_else(Polled::Pending, Polled::Ready))
+    };
+    poll_until(Instant::now() + ELECTION_WAIT, ELECTION_PAUSE, search).await
 }
 
 /// As [`ask`], but waits while the replica finishes a large command.
@@ -378,5 +393,26 @@ impl<'a> Reader<'a> {
             rows.into_iter().for_each(|row| key.add(row));
         }
         Ok(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use flotilla_group::messages::sync::{Answer, LeaderIs};
+
+    #[tokio::test]
+    async fn a_query_waits_for_a_transfer_of_leadership() {
+        let (replicas, mut calls) = (["n1", "n2", "n3"].map(String::from), 0);
+        let send = |_| {
+            calls += 1;
+            let answer = match calls > 2 * replicas.len() {
+                true => Answer::Done(()),
+                false => Answer::NotLeader(LeaderIs { node: None, term: 1 }),
+            };
+            std::future::ready(Ok(answer.encode()))
+        };
+        let answer: anyhow::Result<()> = await_leader(&replicas, send).await;
+        assert!(answer.is_ok(), "{answer:?}");
     }
 }
