@@ -89,13 +89,14 @@ fn the_manual_brings_back_the_keys_and_consumer_groups_that_a_return_removed() {
 fn checkpoints_on_several_nodes_survive_restarts_and_a_partial_backup_fails() {
     let _machine = light();
     let demo = Demo::start(&["--rtt", "10ms"]);
+    // A namespace that only east has yet makes the link unhealthy, which refuses this command.
+    demo.moves_home(&["namespace", "home", "default", "east"]);
     for cluster in ["east", "west"] {
         let spread = ["--replicas", "1", "--partitions", "3", "--home", "east"];
         demo.does(
             &[&["namespace", "create", "spread", "--cluster", cluster][..], &spread].concat(),
         );
     }
-    demo.moves_home(&["namespace", "home", "default", "east"]);
     let client = |cluster, namespace| {
         let mut redis = demo.redis(cluster, 0);
         redis.becomes(&["SELECT", namespace], "OK");

@@ -317,7 +317,9 @@ fn a_former_home_from_disks_of_before_a_drop_in_all_regions_takes_no_write_and_r
         demo.is_protected("west");
     };
     let create_again = |demo: &Demo| {
-        demo.moves_home(&words("namespace home default west --manual"));
+        // East has taken over if copying the disks of west took longer than the lease.
+        let home = if is_home(demo, "west") { "west" } else { "east" };
+        demo.moves_home(&["namespace", "home", "default", home, "--manual"]);
         for region in REGIONS {
             demo.does(&["namespace", "drop", "default", "--yes", "--cluster", region]);
         }
