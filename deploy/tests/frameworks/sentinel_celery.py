@@ -39,6 +39,8 @@ if __name__ == "__main__":
             result = echo.delay(int(time.time() * 1000)).get(timeout=5)
             app.backend.client.set("time:celery", result)
         # The result backend raises RuntimeError when its attempts to reconnect have failed.
-        except (CeleryError, KombuError, RedisError, RuntimeError) as error:
+        # Kombu 5.7 raises AttributeError if it reconnects while it declares the queue again: it
+        # then publishes on the channel that it has closed, and has sent nothing.
+        except (AttributeError, CeleryError, KombuError, RedisError, RuntimeError) as error:
             print(repr(error), flush=True)
         time.sleep(0.5)
