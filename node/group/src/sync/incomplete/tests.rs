@@ -144,10 +144,14 @@ fn owed(solo: &Solo) -> BTreeMap<ClusterId, Vec<SlotRange>> {
     incarnation::IncarnationState::decode(&solo.rows[&keys::single(keys::LIFE)]).unwrap().owed
 }
 
-fn rewind_from(solo: &mut Solo, peers: &[u8]) {
+fn rejoin_from(solo: &mut Solo, peers: &[u8]) {
     let owed = peers.iter().map(|peer| (ClusterId(*peer), vec![SlotRange::ALL])).collect();
     let state = incarnation::IncarnationState { life: HOME.incarnation, owed };
     solo.rows.insert(keys::single(keys::LIFE), state.encode());
+}
+
+fn rewind_from(solo: &mut Solo, peers: &[u8]) {
+    rejoin_from(solo, peers);
     let local = LocalRow { rewinding: true, ..LocalRow::default() };
     solo.rows.insert(keys::single(keys::HOME_LOCAL), local.encode());
     solo.restart();
@@ -781,6 +785,21 @@ fn an_accepted_loss_lists_no_writes_of_a_third_cluster_that_has_sent_them() {
     notify(&mut solo, Notice::AcceptLoss);
     assert!(!is_incomplete(&solo));
     assert_eq!(skips(&solo, [1000]), [false]);
+}
+
+#[test]
+fn a_rejoin_drops_a_listed_write_if_any_live_cluster_vouches_for_it() {
+    let (mut listing, whole) = (between_peers(3, 1500), between_peers(2, 1500));
+    let lost = LostHistory { cluster: ClusterId(2), slots: SlotRange::ALL, gap: gap(0, 1501) };
+    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut listing);
+    for (cuts, kept) in [([&listing, &whole], [true, false]), ([&whole, &listing], [false; 2])] {
+        let mut solo = having([900, 900]);
+        assert!(keeps_key(&mut solo, between_peers(3, 1200), true));
+        rejoin_from(&mut solo, &[2, 3]);
+        solo.restart();
+        assert_eq!(cuts.map(|cut| keeps_key(&mut solo, cut.clone(), false)), kept);
+        assert!(owed(&solo).is_empty());
+    }
 }
 
 #[test]

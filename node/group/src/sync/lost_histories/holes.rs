@@ -128,6 +128,9 @@ pub(super) fn entries(
 
 /// Completes rule 7 for a group that stops waiting for its refill: where the rule has listed all of
 /// the group's own writes, it lists those of each cluster that has not sent its rows.
+///
+/// A refill that has started again counts nothing as sent. Such an entry brings no deleted row back
+/// while that cluster is live, because a rejoin drops what any live cluster vouches for.
 pub(crate) fn accept_loss(
     view: &mut View<'_>,
     context: &GroupContext,
