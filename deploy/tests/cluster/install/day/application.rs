@@ -103,8 +103,10 @@ impl Application {
                 record.outcomes.len()
             );
             for ((phase, access, error), count) in &record.errors {
+                let line = format!("{phase:?}, {access:?} at {node}, {count} times: {error}");
+                println!("{line}");
                 if !phase.allows(node, *access, error) {
-                    wrong.push(format!("{phase:?}, {access:?} at {node}, {count} times: {error}"));
+                    wrong.push(line);
                 }
             }
         }
@@ -149,13 +151,7 @@ impl Client {
             let Some((index, last)) = acknowledged else { continue };
             match self.read_back(&mut redis, index, last) {
                 Ok(()) => self.record().good_rounds += usize::from(last == number),
-                Err(error) => {
-                    // As redis-py does. The port would close this connection at its next write.
-                    if error.starts_with("LOADING ") {
-                        redis.disconnect();
-                    }
-                    self.count_error(Access::Read, error);
-                }
+                Err(error) => self.handle_error(&mut redis, Access::Read, error),
             }
         }
     }
@@ -171,7 +167,7 @@ impl Client {
             Ok(length) => Outcome::Acknowledged(show(&length).parse::<usize>().unwrap() - 1),
             Err(error) => {
                 let outcome = Outcome::of_error(&error);
-                self.count_error(Access::Write, error);
+                self.handle_error(redis, Access::Write, error);
                 outcome
             }
         }
@@ -183,7 +179,11 @@ impl Client {
         ensure(found.parse::<usize>() == Ok(number), format!("read {found} after writing {number}"))
     }
 
-    fn count_error(&self, access: Access, error: String) {
+    fn handle_error(&self, redis: &mut Redis, access: Access, error: String) {
+        // As redis-py does. The port would close this connection at its next write.
+        if error.starts_with("LOADING ") {
+            redis.disconnect();
+        }
         let phase = *self.phase.lock().unwrap();
         *self.record().errors.entry((phase, access, error)).or_default() += 1;
     }
