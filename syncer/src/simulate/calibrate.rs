@@ -1,8 +1,7 @@
 //! Mutation testing of the simulator: how many histories it takes to detect each injected bug.
 //!
-//! Some are found only once in tens of thousands of histories, such as those that need two absent
-//! clusters or a link that is dead in one direction. One needs a scripted opening that random steps
-//! do not reach: collecting a key's metadata row before its type register is stable.
+//! The rarest take about ten thousand histories. Those that random steps reach less often have a
+//! scripted opening in `dead`.
 
 use super::run;
 use flotilla_base::flaws::{Flaw, LaterFlaw};

@@ -1,15 +1,20 @@
 //! Histories in which one link is dead while all others work, so that all clusters but one have
 //! settled something that the last has not heard of. Each cluster does one thing to the same key
-//! and soon goes quiet; full syncs run only in the direction opposite to the dead link.
+//! and soon goes quiet; random full syncs run only in the direction opposite to the dead link.
 
 use super::commands::{KEYS, Mix};
+use super::link::Route;
+use super::merge::FullSync;
 use super::rng::SimRng;
-use super::world::{OFFSET_MAX_MS, Step, World};
+use super::world::{FULL_SYNC_STEPS_MAX, OFFSET_MAX_MS, Step, World};
+use flotilla_group::leader::maintenance::TICK_INTERVAL_IDLE;
 use flotilla_topology::slot::Slot;
 use std::collections::BTreeSet;
 
 /// The key that all of them change.
 const KEY: &str = KEYS[0];
+/// The rounds of ticks after which a tombstone that every cluster has is collected.
+const STABLE_ROUNDS: usize = 4;
 
 /// Which link is dead, and what the clusters do.
 #[derive(Debug, Clone, Copy)]
@@ -33,6 +38,15 @@ enum Before {
     /// third cluster lets the hash expire, and then `to` sets a later expiry on its set. An expiry
     /// that has passed is thus replaced in a cluster that has not received the writes that it hid.
     UnseenExpiry,
+    /// `from` deletes the key, and `to` hears only from its other groups. A full sync then moves the
+    /// cursor of `to` past the delete, so the tombstone must still be there.
+    WithheldDelete,
+    /// `to` adds a member to an expiring set, while `from` removes the expiry. `from` gets that
+    /// member only by a full sync, which begins after the set has expired in `to`.
+    HiddenMember,
+    /// The third cluster is fenced just after it has opened a full sync with a write that no other
+    /// cluster has. The rows arrive once the survivors have reconciled.
+    SyncAcrossFence,
 }
 
 impl Dead {
@@ -43,6 +57,9 @@ impl Dead {
         let before = match rng.roll(100) {
             0..35 => Before::PoppedList,
             35..45 => Before::UnseenExpiry,
+            45..55 => Before::WithheldDelete,
+            55..65 => Before::HiddenMember,
+            65..70 => Before::SyncAcrossFence,
             _ => Before::Nothing,
         };
         Dead { from, to, before }
@@ -67,17 +84,17 @@ impl Dead {
         let writes = match self.before {
             Before::Nothing => 20 + rng.roll(60),
             Before::PoppedList => 5 + rng.roll(25),
-            Before::UnseenExpiry => 0,
+            _ => 0,
         };
         (150 + rng.roll(350), writes)
     }
 
     /// What each cluster does.
     pub fn mixes(&self, rng: &mut SimRng) -> Vec<Mix> {
-        let mut mix = |cluster| match cluster {
-            _ if self.before == Before::Nothing => Mix::of_one(rng),
-            cluster if cluster == self.to => Mix::FILLS_SET,
-            _ => Mix::IDLE,
+        let mut mix = |cluster| match self.before {
+            Before::PoppedList | Before::UnseenExpiry if cluster == self.to => Mix::FILLS_SET,
+            Before::PoppedList | Before::UnseenExpiry => Mix::IDLE,
+            _ => Mix::of_one(rng),
         };
         (0..3).map(&mut mix).collect()
     }
@@ -92,6 +109,9 @@ impl World {
             Before::Nothing => {}
             Before::PoppedList => self.popped_list(dead)?,
             Before::UnseenExpiry => self.unseen_expiry(dead)?,
+            Before::WithheldDelete => self.withheld_delete(dead)?,
+            Before::HiddenMember => self.hidden_member(dead)?,
+            Before::SyncAcrossFence => self.sync_across_fence(dead)?,
         }
         self.faults = true;
         Ok(())
@@ -153,11 +173,94 @@ impl World {
         self.command(self.home(to), KEY, &format!("PEXPIREAT {KEY} {later}"))
     }
 
+    fn withheld_delete(&mut self, Dead { from, to, .. }: Dead) -> Step {
+        let source = self.home(from);
+        self.command(source, KEY, &format!("SET {KEY} 1"))?;
+        self.settle(1)?;
+        self.command(source, KEY, &format!("DEL {KEY}"))?;
+        let is_withheld = |route: &Route| (route.from, route.group) == source && route.to == to;
+        for _ in 0..STABLE_ROUNDS {
+            self.tick_all_at(self.now_ms + 1);
+            self.carry_over(|route| !is_withheld(route));
+        }
+        let mut sync = self.full_sync_of_key(from, to);
+        self.run_full_sync(&mut sync, FULL_SYNC_STEPS_MAX);
+        Ok(())
+    }
+
+    fn hidden_member(&mut self, Dead { from, to, .. }: Dead) -> Step {
+        let (source, end) = (self.home(to), self.now_ms + 10);
+        self.command(source, KEY, &format!("SADD {KEY} g"))?;
+        self.command(source, KEY, &format!("PEXPIREAT {KEY} {end}"))?;
+        self.settle(1)?;
+        self.command(source, KEY, &format!("SADD {KEY} f"))?;
+        self.command(self.home(from), KEY, &format!("PERSIST {KEY}"))?;
+        self.tick_all_at(end + 1);
+        let mut sync = self.full_sync_of_key(to, from);
+        self.run_full_sync(&mut sync, FULL_SYNC_STEPS_MAX);
+        Ok(())
+    }
+
+    fn sync_across_fence(&mut self, dead: Dead) -> Step {
+        let third = dead.third();
+        self.settle(1)?;
+        self.command(self.home(third), KEY, &format!("SET {KEY} 1"))?;
+        self.tick_cluster(third);
+        let mut sync = self.full_sync_of_key(third, dead.from);
+        self.run_full_sync(&mut sync, 1);
+        self.begin_fence(third);
+        self.end_moves()?;
+        self.run_full_sync(&mut sync, FULL_SYNC_STEPS_MAX);
+        Ok(())
+    }
+
+    /// Takes a snapshot of all that the key's group has committed, for its group in `to`.
+    fn full_sync_of_key(&mut self, from: usize, to: usize) -> FullSync {
+        let (source, target) = (self.home(from), self.home(to));
+        let slots = self.clusters[target.0][target.1].context.slots;
+        let source = &mut self.clusters[source.0][source.1];
+        source.lagging = source.state.clone();
+        self.ids += 1;
+        let sync = FullSync::start(source, target, slots, self.ids, &mut self.rng);
+        sync.expect("both groups have the key's slot")
+    }
+
     fn carry_from(&mut self, from: usize, to: usize) {
         self.carry_over(|route| (route.from, route.to) == (from, to));
     }
 
+    /// Moves the log's clock of every group to this time, also of an idle one.
+    fn tick_all_at(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
+        self.instant += TICK_INTERVAL_IDLE;
+        self.groups().into_iter().for_each(|at| self.tick(at));
+    }
+
     fn tick_cluster(&mut self, cluster: usize) {
         (0..self.clusters[cluster].len()).for_each(|group| self.tick((cluster, group)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::simulate::run;
+    use flotilla_base::flaws::Flaw;
+
+    const SEEDS_PER_OPENING: usize = 6;
+
+    #[test]
+    fn scripted_openings_expose_the_bugs_that_random_steps_rarely_reach() {
+        for (before, flaw) in [
+            (Before::WithheldDelete, Flaw::VectorMax),
+            (Before::HiddenMember, Flaw::LapsedLeftOut),
+            (Before::SyncAcrossFence, Flaw::MergesOnFenced),
+        ] {
+            let opening = |seed| World::new(seed, false).profile.dead.map(|dead| dead.before);
+            let seeds = (1..).filter(|seed| opening(*seed) == Some(before));
+            let seeds = Vec::from_iter(seeds.take(SEEDS_PER_OPENING));
+            seeds.iter().for_each(|seed| assert_eq!(run(*seed, None), Ok(()), "seed {seed}"));
+            assert!(seeds.iter().any(|seed| run(*seed, Some(flaw)).is_err()), "{flaw:?}");
+        }
     }
 }

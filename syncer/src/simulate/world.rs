@@ -112,6 +112,8 @@ impl Profile {
 
 /// How far a leader's clock may be off.
 pub(super) const OFFSET_MAX_MS: usize = 4;
+/// Enough steps for any full sync.
+pub(super) const FULL_SYNC_STEPS_MAX: usize = 200;
 /// A skew limit at which no batch is ever parked.
 const SKEW_NEVER_MS: u64 = 1_000_000;
 
@@ -564,20 +566,23 @@ impl World {
     }
 
     fn finish_full_syncs(&mut self) {
-        for index in 0..self.full_syncs.len() {
-            if self.rng.chance(50) {
-                continue; // abandoned
-            }
-            for _ in 0..200 {
-                let to = self.full_syncs[index].to;
-                let clock = self.clock(to);
-                let target = &mut self.clusters[to.0][to.1];
-                self.full_syncs[index].step(target, clock, &mut self.rng);
-                target.commit_all(&mut self.rng);
-                self.witness(to);
+        for mut sync in std::mem::take(&mut self.full_syncs) {
+            let is_abandoned = self.rng.chance(50);
+            if !is_abandoned {
+                self.run_full_sync(&mut sync, FULL_SYNC_STEPS_MAX);
             }
         }
-        self.full_syncs.clear();
+    }
+
+    /// Takes so many steps of a full sync, and commits each.
+    pub(super) fn run_full_sync(&mut self, sync: &mut FullSync, steps: usize) {
+        for _ in 0..steps {
+            let clock = self.clock(sync.to);
+            let target = &mut self.clusters[sync.to.0][sync.to.1];
+            sync.step(target, clock, &mut self.rng);
+            target.commit_all(&mut self.rng);
+            self.witness(sync.to);
+        }
     }
 
     fn carry_everything(&mut self) {
