@@ -1,6 +1,7 @@
 //! Histories in which one link is dead while all others work, so that all clusters but one have
 //! settled something that the last has not heard of. Each cluster does one thing to the same key
 //! and soon goes quiet; random full syncs run only in the direction opposite to the dead link.
+//! Some begin with a scripted opening instead of those writes, and one of these fences a cluster.
 
 use super::commands::{KEYS, Mix};
 use super::link::Route;
@@ -38,8 +39,8 @@ enum Before {
     /// third cluster lets the hash expire, and then `to` sets a later expiry on its set. An expiry
     /// that has passed is thus replaced in a cluster that has not received the writes that it hid.
     UnseenExpiry,
-    /// `from` deletes the key, and `to` hears only from its other groups. A full sync then moves the
-    /// cursor of `to` past the delete, so the tombstone must still be there.
+    /// `from` deletes the key, and only the stream of that group to `to` is withheld. A full sync
+    /// then moves the cursor of `to` past the delete, so the tombstone must still be there.
     WithheldDelete,
     /// `to` adds a member to an expiring set, while `from` removes the expiry. `from` gets that
     /// member only by a full sync, which begins after the set has expired in `to`.
@@ -217,19 +218,20 @@ impl World {
     /// Takes a snapshot of all that the key's group has committed, for its group in `to`.
     fn full_sync_of_key(&mut self, from: usize, to: usize) -> FullSync {
         let (source, target) = (self.home(from), self.home(to));
+        self.log(|| format!("snapshots {source:?} for {target:?}"));
         let slots = self.clusters[target.0][target.1].context.slots;
         let source = &mut self.clusters[source.0][source.1];
         source.lagging = source.state.clone();
         self.ids += 1;
         let sync = FullSync::start(source, target, slots, self.ids, &mut self.rng);
-        sync.expect("both groups have the key's slot")
+        sync.expect("both groups have the key's slot").with_scope(source, self.mesh.compares_all)
     }
 
     fn carry_from(&mut self, from: usize, to: usize) {
         self.carry_over(|route| (route.from, route.to) == (from, to));
     }
 
-    /// Moves the log's clock of every group to this time, also of an idle one.
+    /// Advances the time to `now_ms` and ticks every group, even an idle one.
     fn tick_all_at(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.instant += TICK_INTERVAL_IDLE;

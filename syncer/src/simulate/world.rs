@@ -574,7 +574,7 @@ impl World {
         }
     }
 
-    /// Takes so many steps of a full sync, and commits each.
+    /// Runs `steps` steps of a full sync, and commits each.
     pub(super) fn run_full_sync(&mut self, sync: &mut FullSync, steps: usize) {
         for _ in 0..steps {
             let clock = self.clock(sync.to);
