@@ -8,6 +8,7 @@ use crate::sync::home::notice::{Dependency, Notice, NoticeRequest};
 use crate::sync::home::{HomeRow, LocalRow, Statement};
 use crate::sync::incomplete::tombstones::{Doubt, LostTombstones};
 use crate::sync::incomplete::{LossNote, Mark};
+use crate::sync::lost_histories::shared_holes::{Received, SharedHoles};
 use crate::sync::rollback_detection::Gap;
 use flotilla_base::fuzz::Target;
 use flotilla_topology::ids::{ClusterId, Incarnation};
@@ -46,7 +47,12 @@ pub(super) fn targets() -> Vec<Target> {
     let left = vec![SlotRange::partition(0, 3), SlotRange::partition(2, 3)];
     let note = LossNote { holes: left.clone(), void_after: Some(Hlc(9)), is_shared: true };
     let owed = [(ClusterId(2), left.clone())].into();
-    let mark = Mark { holes: left.clone(), emptied: true, written: Hlc(7), owed };
+    let mark =
+        Mark { holes: left.clone(), emptied: true, written: Hlc(7), owed, ..Mark::default() };
+    let received = vec![Received { cluster: ClusterId(2), slots: left[0], end: Hlc(5) }];
+    let ends = [(ClusterId(2), Hlc(8))].into();
+    let shared = SharedHoles { slots: left.clone(), ends, received };
+    let marks = vec![Mark { shared, ..mark.clone() }, mark];
     let doubts = [None, Some(ClusterId(3))].map(|writer| Doubt::new(ClusterId(2), writer));
     let had = sample::vector().into_iter().collect();
     let doubtful = doubts.map(|doubt| (doubt, left.clone())).into();
@@ -80,7 +86,7 @@ pub(super) fn targets() -> Vec<Target> {
         Target::new("loss note", vec![note], |b| LossNote::decode(b), LossNote::encode).sealed(),
         Target::new("lost tombstones", lost, |b| LostTombstones::decode(b), LostTombstones::encode)
             .sealed(),
-        Target::new("incomplete mark", vec![mark], |b| Mark::decode(b), Mark::encode).sealed(),
+        Target::new("incomplete mark", marks, |b| Mark::decode(b), Mark::encode).sealed(),
         Target::new("notice", notices.into(), |b| NoticeRequest::decode(b), NoticeRequest::encode),
         Target::new(
             "audit checkpoints",

@@ -18,6 +18,7 @@ use crate::leader::pacing::Pacing;
 use crate::proposer::Proposer;
 use crate::proposer::jobs::EntryJob;
 use crate::sync::full::import;
+use crate::sync::incomplete::Mark;
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::lost_histories::LostHistories;
 use crate::sync::{cursor, incarnation, reconcile};
@@ -222,7 +223,8 @@ impl Maintenance {
         }
         // Settled entries stay in the row until the next full sync or live set.
         let is_any_away = || set.is_any_away(&cursors, context.slots);
-        self.from.keep_until(lost.garbage_kept_until.filter(|_| is_any_away()));
+        let for_refill = Mark::read(view)?.and_then(|mark| mark.shared.end());
+        self.from.keep_until(lost.garbage_kept_until.max(for_refill).filter(|_| is_any_away()));
         let merges = import::merges(view)?;
         let rules = GcRules { stability: &stability, merges, budget: GC_STEP_ROWS };
         let done = flotilla_eval::clean(&mut txn, &mut self.from, &rules)?;

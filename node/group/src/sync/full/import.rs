@@ -98,6 +98,7 @@ pub(crate) fn evaluate(
                 return answered(ImportResult::NotOpen);
             };
             end_full_sync(&mut view, row)?;
+            lost_histories::shared_holes::note_refill(&mut view, context, moment, &open.cut)?;
             let earlier = cursor::read_view(&view)?;
             let mark = incomplete::Mark::read(&view)?.unwrap_or_default();
             let local = home::LocalRow::read(&view)?;

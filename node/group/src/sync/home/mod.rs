@@ -58,7 +58,8 @@ use crate::context::GroupContext;
 use crate::proposer::Proposer;
 use crate::sync::cursor::{self, Cursor, Cursors, SourceGroup};
 use crate::sync::live_set::LiveSet;
-use crate::sync::{incarnation, incomplete, lost_histories, reconcile};
+use crate::sync::lost_histories::shared_holes;
+use crate::sync::{incarnation, incomplete, reconcile};
 use flotilla_base::flaws::{self, Flaw};
 use flotilla_model::keys;
 use flotilla_model::view::View;
@@ -250,7 +251,7 @@ fn settle_inheriting(
     seen: Option<&Statement>,
     sender: Option<&HomeRow>,
 ) -> io::Result<()> {
-    let is_incomplete = incomplete::settle(view)?;
+    let is_incomplete = incomplete::settle(view, context, moment.now)?;
     incomplete::tombstones::settle(view, context)?;
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
@@ -333,7 +334,7 @@ pub(crate) fn accept_loss(
         && moment.level.has(Feature::RefillTombstones)
     {
         LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
-        lost_histories::accept_loss(view, context, moment.now, &mark)?;
+        shared_holes::accept_loss(view, context, moment.now, mark)?;
     }
     incomplete::clear(view);
     settle(view, context, moment, None)

@@ -115,9 +115,11 @@ pub(crate) fn differs(view: &mut View<'_>, context: &GroupContext) -> io::Result
 }
 
 fn mark(view: &mut View<'_>, holes: &[SlotRange], written: Hlc) -> io::Result<()> {
-    let holes = union(&Mark::read(view)?.unwrap_or_default().holes, holes);
+    let Mark { holes: earlier, mut shared, .. } = Mark::read(view)?.unwrap_or_default();
+    let holes = union(&earlier, holes);
+    shared.received.clear();
     let emptied = !home::has_rows(view, keys::HEAD)?;
-    Mark { holes, emptied, written, ..Mark::default() }.write(view);
+    Mark { holes, emptied, written, shared, ..Mark::default() }.write(view);
     // A full sync in progress may have passed the rows that are lost now.
     import::abort(view, |_| true)
 }
@@ -139,7 +141,7 @@ impl Mark {
         self.owed.values().fold(self.holes.clone(), |holes, owed| intersection(&holes, owed))
     }
 
-    fn is_refilled_by(&self, peer: ClusterId) -> bool {
+    pub(crate) fn is_refilled_by(&self, peer: ClusterId) -> bool {
         self.owed.get(&peer).is_some_and(Vec::is_empty)
     }
 }
@@ -234,7 +236,7 @@ pub(crate) fn stop_waiting_for(
 
 /// Ends the mark once the peers have refilled the group, or none is left. Returns whether the group
 /// is still incomplete.
-pub(crate) fn settle(view: &mut View<'_>) -> io::Result<bool> {
+pub(crate) fn settle(view: &mut View<'_>, context: &GroupContext, now: Hlc) -> io::Result<bool> {
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
     let Some(set) = LiveSet::read(view)? else { return Ok(true) };
     // Only a namespace with a home must exist in every cluster.
@@ -250,6 +252,7 @@ pub(crate) fn settle(view: &mut View<'_>) -> io::Result<bool> {
         None => !set.live.iter().chain(&set.fenced).any(|peer| shares(&peer)),
     };
     if is_whole {
+        mark.shared.list(view, context, now)?;
         clear(view);
     }
     Ok(!is_whole)

@@ -1,6 +1,7 @@
 //! The stored forms of a loss: one replica's note, and the group's mark.
 
 use crate::sync::incarnation::{put_ranges, take_ranges};
+use crate::sync::lost_histories::shared_holes::SharedHoles;
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_model::view::View;
@@ -12,6 +13,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 const VERSION: u8 = 1;
+/// Of a mark that ends with `shared`, from format level 6.
+const VERSION_SHARED: u8 = 2;
 /// Maximum number of other clusters. Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 254;
 
@@ -71,14 +74,16 @@ pub struct Mark {
     pub(crate) written: Hlc,
     /// For each peer that has begun to refill the group, the slots that it has yet to send.
     pub(crate) owed: BTreeMap<ClusterId, Vec<SlotRange>>,
+    /// What the group must list as lost once the mark ends.
+    pub(crate) shared: SharedHoles,
 }
 
 impl Mark {
     pub(super) const ROW: Bytes = Bytes::from_static(&[keys::INCOMPLETE, 0]);
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = Encoder::new();
-        out.put_u8(VERSION);
+        let (mut out, has_shared) = (Encoder::new(), self.shared != SharedHoles::default());
+        out.put_u8(if has_shared { VERSION_SHARED } else { VERSION });
         put_ranges(&mut out, &self.holes);
         out.put_bool(self.emptied);
         out.put_hlc(self.written);
@@ -87,20 +92,25 @@ impl Mark {
             out.put_cluster(*cluster);
             put_ranges(&mut out, slots);
         }
+        if has_shared {
+            self.shared.encode(&mut out);
+        }
         out.seal(0);
         out.into_bytes()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Result<Mark, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        from.version(VERSION)?;
+        let version = from.version(VERSION_SHARED)?;
         let (holes, emptied, written) = (take_ranges(&mut from)?, from.bool()?, from.hlc()?);
         let mut owed = BTreeMap::new();
         for _ in 0..from.count(CLUSTERS_MAX, 2)? {
             owed.insert(from.cluster()?, take_ranges(&mut from)?);
         }
+        let shared = (version == VERSION_SHARED).then(|| SharedHoles::decode(&mut from));
+        let shared = shared.transpose()?.unwrap_or_default();
         from.finish()?;
-        Ok(Mark { holes, emptied, written, owed })
+        Ok(Mark { holes, emptied, written, owed, shared })
     }
 
     pub(crate) fn read(view: &View<'_>) -> io::Result<Option<Mark>> {
@@ -108,7 +118,7 @@ impl Mark {
         mark.transpose().map_err(io::Error::other)
     }
 
-    pub(super) fn write(&self, view: &mut View<'_>) {
+    pub(crate) fn write(&self, view: &mut View<'_>) {
         view.put(Mark::ROW, self.encode(), Parts::NONE);
     }
 }

@@ -10,6 +10,7 @@ use crate::sync::full::import_request::{
 };
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{LocalRow, Statement};
+use crate::sync::lost_histories::shared_holes::{Received, SharedHoles};
 use crate::sync::lost_histories::{LostHistories, LostHistory, mark_unlisted_loss};
 use crate::sync::rollback_detection::record::Record;
 use crate::sync::rollback_detection::{self, Gap};
@@ -782,9 +783,189 @@ fn an_accepted_loss_lists_no_writes_of_a_third_cluster_that_has_sent_them() {
     full_sync(&mut solo, holed, |_| ());
     full_sync(&mut solo, between_peers(2, 1500), |_| ());
     assert!(is_incomplete(&solo), "cluster 5 has sent nothing");
+    let log = SyncSnapshotMeta { closed: sample::stamp(2500, 2), ..between_peers(2, 1500) };
+    ship(&mut solo, log, &written_by_2());
     notify(&mut solo, Notice::AcceptLoss);
     assert!(!is_incomplete(&solo));
-    assert_eq!(skips(&solo, [1000]), [false]);
+    assert_eq!(skips(&solo, [1000, 2200]), [false; 2]);
+}
+
+/// A group that has lost [`HOLE`] while cluster 4 is fenced.
+fn holed_among(live: &[u8]) -> Solo {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, live, &[4]);
+    lose(&mut solo, &[HOLE]);
+    solo
+}
+
+fn holed_too() -> SyncSnapshotMeta {
+    SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(3, 1500) }
+}
+
+/// The snapshot of cluster 2, with the writes of clusters 1 and 3 up to this time.
+fn whole_until(heard_ms: u64) -> SyncSnapshotMeta {
+    let (mut cut, closed) = (between_peers(2, heard_ms), sample::stamp(heard_ms, 1));
+    cut.heard.push(SourceWatermark { origin: HOME, group: GROUP, slots: SlotRange::ALL, closed });
+    cut
+}
+
+/// Whether the group's snapshot skips what clusters 1, 2 and 3 wrote to its holes at this time.
+fn skips_by_writer(solo: &Solo, ms: u64) -> [bool; 3] {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+    [1, 2, 3].map(|writer| cut.skips(HOLE.first, sample::stamp(ms, writer)))
+}
+
+#[test]
+fn shared_holes_list_only_what_no_other_source_has_sent() {
+    for (heard_ms, is_late_write_lost) in [(1200, true), (9000, false)] {
+        for order in [[holed_too(), whole_until(heard_ms)], [whole_until(heard_ms), holed_too()]] {
+            let mut solo = holed_among(&[2, 3]);
+            order.into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+            assert!(!is_incomplete(&solo));
+            assert_eq!(skips_by_writer(&solo, 1200), [false; 3]);
+            let late = [is_late_write_lost, false, is_late_write_lost];
+            assert_eq!(skips_by_writer(&solo, 1201), late);
+        }
+    }
+}
+
+#[test]
+fn shared_holes_list_what_the_other_source_does_not_vouch_for() {
+    let (mut with_loss, mut listing) = (whole_until(9000), whole_until(9000));
+    mark_unlisted_loss(&mut with_loss);
+    let lost = LostHistory { cluster: ClusterId(3), slots: HOLE, gap: gap(900, 1100) };
+    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut listing);
+    for (cut, expected) in [(with_loss, [true, false, true]), (listing, [false, false, true])] {
+        let mut solo = holed_among(&[2, 3]);
+        [cut, holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+        assert_eq!(skips_by_writer(&solo, 1000), expected);
+    }
+}
+
+#[test]
+fn a_second_loss_forgets_what_was_sent_but_not_the_shared_holes() {
+    let mut solo = holed_among(&[2, 3, 5]);
+    solo.assign(1, 1);
+    [whole_until(9000), holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    lose(&mut solo, &[HOLE]);
+    notify(&mut solo, Notice::AcceptLoss);
+    assert_eq!(skips_by_writer(&solo, 1000), [true; 3]);
+}
+
+#[test]
+fn a_forced_failover_lists_nothing_that_was_sent_before_its_fence() {
+    let mut solo = holed_among(&[2, 3, 5]);
+    solo.assign(1, 1);
+    [whole_until(1200), holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    solo.set_peers(3, &[2, 3], &[4, 5]);
+    assert!(is_incomplete(&solo), "the refill has started again");
+    notify(&mut solo, Notice::AcceptLoss);
+    assert_eq!(skips_by_writer(&solo, 1200), [false; 3]);
+    assert_eq!(skips_by_writer(&solo, 1201), [true, false, true]);
+}
+
+#[test]
+fn an_accepted_loss_adds_nothing_to_the_entries_of_an_earlier_refill() {
+    let mut solo = holed_among(&[2, 3]);
+    solo.assign(1, 1);
+    let others = [holed_too(), between_peers(2, 0)];
+    others.into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    assert_eq!(skips_by_writer(&solo, 1000), [true, false, true]);
+    lose(&mut solo, &[HOLE]);
+    notify(&mut solo, Notice::AcceptLoss);
+    assert_eq!(skips_by_writer(&solo, 1000), [true, false, true]);
+}
+
+#[test]
+fn shared_holes_replace_an_entry_that_the_lost_rows_had_shortened() {
+    let end = Hlc(sample::stamp(1500, 2).hlc.0 + 1);
+    for is_own_entry in [true, false] {
+        let mut solo = having([1500, 1500]);
+        solo.set_peers(2, &[3], &[2]);
+        let shortened = |cut| skipping(cut, Gap { after: Hlc::from_ms(1200), before: end });
+        if is_own_entry {
+            full_sync(&mut solo, shortened(after_fence(1500, 0)), |_| ());
+            assert_eq!(skips(&solo, [1000, 1300]), [false, true]);
+        }
+        lose(&mut solo, &[HOLE]);
+        full_sync(&mut solo, shortened(holed_too()), |_| ());
+        assert_eq!(skips(&solo, [1000, 1300]), [true; 2]);
+    }
+}
+
+#[test]
+fn a_source_vouches_for_none_of_the_writes_that_it_makes_after_its_snapshot() {
+    let mut solo = holed_among(&[2, 3]);
+    let lost_since = SyncSnapshotMeta { closed: sample::stamp(2500, 3), ..later(holed_too()) };
+    for cut in [between_peers(3, 1500), lost_since, whole_until(1200)] {
+        full_sync(&mut solo, cut, |_| ());
+    }
+    assert_eq!([2000, 2200].map(|ms| skips_by_writer(&solo, ms)[2]), [false, true]);
+}
+
+#[test]
+fn a_rewind_forgets_what_other_sources_have_sent() {
+    let mut solo = holed_among(&[2, 3, 5]);
+    solo.assign(1, 1);
+    [whole_until(9000), holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    let received = |solo: &Solo| {
+        let mark = Mark::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().unwrap();
+        mark.shared.received.iter().map(|it| it.end.ms()).max()
+    };
+    assert_eq!(received(&solo), Some(9000));
+    rewind_from(&mut solo, &[2]);
+    let mut home = HomeRow::new(statement(2), HOME.incarnation);
+    home.discarded_ms = 1;
+    let source = SyncSnapshotMeta { home: Some(Box::new(home)), ..later(whole_until(1200)) };
+    full_sync(&mut solo, source, |_| ());
+    assert_eq!(received(&solo), Some(2000));
+}
+
+#[test]
+fn shared_holes_are_listed_when_a_cluster_joins_or_returns_during_the_refill() {
+    for (live, fenced) in [(&[2, 3, 4][..], &[][..]), (&[2, 3, 5], &[4])] {
+        let mut solo = holed_among(&[2, 3]);
+        full_sync(&mut solo, holed_too(), |_| ());
+        assert_eq!(skips_by_writer(&solo, 1000), [false; 3]);
+        solo.set_peers(3, live, fenced);
+        assert!(is_incomplete(&solo));
+        assert_eq!(skips_by_writer(&solo, 1000), [true, false, true]);
+    }
+}
+
+#[test]
+fn shared_holes_list_a_gap_of_the_other_source_that_the_lost_rows_had_shortened() {
+    let listing = |mut cut, after_ms| {
+        let lost = LostHistory { cluster: ClusterId(3), slots: HOLE, gap: gap(after_ms, 1501) };
+        LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut cut);
+        cut
+    };
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[2, 3], &[4]);
+    full_sync(&mut solo, listing(between_peers(3, 1500), 1200), |_| ());
+    lose(&mut solo, &[HOLE]);
+    full_sync(&mut solo, holed_too(), |_| ());
+    full_sync(&mut solo, listing(whole_until(9000), 900), |_| ());
+    assert_eq!([899, 1000].map(|ms| skips_by_writer(&solo, ms)[2]), [false, true]);
+}
+
+#[test]
+fn a_group_that_waits_for_its_refill_keeps_only_the_tombstones_from_before_its_shared_holes() {
+    let mut solo = holed_among(&[2, 3]);
+    for line in ["SET deleted v", "DEL deleted"] {
+        solo.line(line);
+    }
+    full_sync(&mut solo, holed_too(), |_| ());
+    solo.set_peers(3, &[], &[2, 3, 4]);
+    solo.wall_ms += 1000;
+    for line in ["SET later v", "DEL later"] {
+        solo.line(line);
+    }
+    solo.wall_ms += 1000;
+    solo.collect();
+    assert!(is_incomplete(&solo));
+    assert_eq!(["deleted", "later"].map(|key| is_stored(&solo, key)), [true, false]);
 }
 
 #[test]
@@ -1154,9 +1335,16 @@ fn the_rows_have_these_bytes() {
     let note = LossNote { holes: vec![HOLE], ..LossNote::default() };
     assert_eq!(unseal(&note.encode()).unwrap(), [1, 1, 0, 3, 0, 7, 0, 0]);
     let owed = [(ClusterId(2), Vec::new())].into();
-    let mark = Mark { holes: vec![HOLE], emptied: true, written: Hlc(9), owed };
+    let mark = Mark { holes: vec![HOLE], emptied: true, written: Hlc(9), owed, ..Mark::default() };
     let fields = [1, 1, 0, 3, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1, 2, 0];
     assert_eq!(unseal(&mark.encode()).unwrap(), fields);
+    assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);
+    let received = vec![Received { cluster: ClusterId(2), slots: HOLE, end: Hlc(5) }];
+    let shared = SharedHoles { slots: vec![HOLE], ends: [(ClusterId(3), Hlc(8))].into(), received };
+    let mark = Mark { shared, ..mark };
+    let (ends, received) = ([1, 3, 0, 0, 0, 0, 0, 0, 0, 8], [0, 0, 0, 0, 0, 0, 0, 5]);
+    let fields = [&[2], &fields[1..], &[1, 0, 3, 0, 7], &ends, &[1, 2, 0, 3, 0, 7], &received];
+    assert_eq!(unseal(&mark.encode()).unwrap(), fields.concat());
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);
     let had = [(ClusterId(2), Stamp { hlc: Hlc(9), cluster: ClusterId(2) })].into();
     let doubt = Doubt::new(ClusterId(2), Some(ClusterId(3)));

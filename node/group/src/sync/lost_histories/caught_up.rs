@@ -57,7 +57,7 @@ pub(crate) fn mark_unlisted_loss(cut: &mut SyncSnapshotMeta) {
     cut.add_interval(IntervalList::UnlistedLoss, ends);
 }
 
-fn has_unlisted_loss(cut: &SyncSnapshotMeta) -> bool {
+pub(super) fn has_unlisted_loss(cut: &SyncSnapshotMeta) -> bool {
     !cut.intervals(IntervalList::UnlistedLoss).is_empty()
 }
 

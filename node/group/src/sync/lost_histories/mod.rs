@@ -20,9 +20,10 @@
 //! 6. While a cluster is fenced, a full sync adds an entry for the holes of a copy that is ahead of
 //!    the other in the writes of a fenced or removed cluster, or in those of the source. Only the
 //!    fenced cluster may still have the writes in between.
-//! 7. If both copies have lost the same slots while a cluster is fenced, it adds an entry for all
-//!    that any cluster but a live third one has written there. An accepted loss adds the rest.
-//! 8. It also adds one for the source's holes if the group has lost its own writes there.
+//! 7. If both copies have lost the same slots while a cluster is fenced, the end of the refill adds
+//!    entries for the writes to those slots that no source has sent. A live third cluster's writes
+//!    are listed only if the loss is accepted.
+//! 8. A full sync also adds one for the source's holes if the group has lost its own writes there.
 //! 9. An entry stays while only a peer has fenced its cluster, whatever the peers have reported: a
 //!    peer may have lost the end of its log since.
 //!
@@ -36,21 +37,22 @@
 //! A lagging copy may also have the delete of a write that it never got, from the copy that has
 //! lost both:
 //!
-//! 12. A group that adds an entry for holes keeps the tombstones and passed expiries that it has
-//!     then, while a cluster is away. A rejoin merges every live cluster's rows before it sends
-//!     any, so one holder is enough. Later garbage is collected, so that the fence still bounds it:
-//!     like any write that only a fenced cluster has, the write survives a later delete or expiry.
+//! 12. A group that adds an entry for holes, or will by rule 7, keeps the tombstones and passed
+//!     expiries that it has then, while a cluster is away. A rejoin merges every live cluster's
+//!     rows before it sends any, so one holder is enough. Later garbage is collected, so that the
+//!     fence still bounds it: like any write that only a fenced cluster has, the write survives a
+//!     later delete or expiry.
 //!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
 
 mod caught_up;
 mod holes;
+pub(crate) mod shared_holes;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use caught_up::{mark_unlisted_loss, note_batch};
-pub(crate) use holes::accept_loss;
 
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
@@ -395,8 +397,12 @@ pub(crate) fn follow(
         let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
         if let Some(merged) = merged {
             let home = HomeRow::read(view)?;
-            let new =
+            let mut new =
                 holes::entries(context, moment.now, (&set, home.as_ref()), &cold_starts, merged);
+            // These are in the row by now, but must also come before the source's entries.
+            if Mark::read(view)?.is_none() {
+                new.extend(merged.mark.shared.entries());
+            }
             let earlier = row.all.clone();
             row.merge(context, moment.now, &new, merged);
             caught_up::inherit_loss(view, cluster, &set, merged)?;
