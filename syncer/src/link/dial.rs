@@ -144,6 +144,8 @@ impl Dialer {
                     status.send_replace(LinkStatus::Up(Arc::clone(&link)));
                     backoff.reset();
                     set_connected(&peer.name, 1.0);
+                    let mut kept = Kept { peer: &peer, link: &link, control: None };
+                    let control = kept.control.insert(control);
                     let error;
                     (error, kept_for) = tokio::select! {
                         error = keep(&peer, &link, control, Some(&self.homes)) => (error, KEPT_FOR),
@@ -179,9 +181,9 @@ impl Dialer {
     ) -> Result<(Arc<Link>, impl Future<Output = LinkError> + use<>), LinkError> {
         let peer = self.peer.borrow().clone();
         let path = (turn, &[Source::Listening, Source::NewPort][..]);
-        let (link, control) = self.connect(&peer, path, (Purpose::Guest, KEPT_FOR)).await?;
+        let (link, mut control) = self.connect(&peer, path, (Purpose::Guest, KEPT_FOR)).await?;
         let kept = Arc::clone(&link);
-        Ok((link, async move { keep(&peer, &kept, control, None).await }))
+        Ok((link, async move { keep(&peer, &kept, &mut control, None).await }))
     }
 
     /// Resolves when groups get no answers through this syncer and the peer has another one.
@@ -328,11 +330,45 @@ fn set_connected(peer: &str, up: f64) {
     metrics::gauge!("flotilla_link_connected", "peer" => peer.to_owned()).set(up);
 }
 
+/// The dialer's end of a link. The peer closes the connection when the control stream ends. So if
+/// the dialer is stopped, as by a new incarnation, a task keeps that stream until the forwarded
+/// requests in flight have their answers.
+struct Kept<'a> {
+    peer: &'a PeerCluster,
+    link: &'a Arc<Link>,
+    control: Option<Wire>,
+}
+
+impl Drop for Kept<'_> {
+    fn drop(&mut self) {
+        let (peer, link) = (self.peer.clone(), Arc::clone(self.link));
+        if link.connection.close_reason().is_some() {
+            return;
+        }
+        link.relays.close();
+        let Some(mut control) = self.control.take().filter(|_| link.relays.requests() > 0) else {
+            return;
+        };
+        tokio::spawn(async move {
+            let answered = async {
+                while link.relays.requests() > 0 {
+                    sleep(PING_INTERVAL).await;
+                }
+            };
+            let reason = tokio::select! {
+                error = keep(&peer, &link, &mut control, None) => error.to_string(),
+                () = answered => "it is no longer used".to_owned(),
+            };
+            link.connection.close(0u32.into(), reason.as_bytes());
+        });
+    }
+}
+
 /// Pings until the connection is lost, and returns the cause. A guest has no listener, and no gauges.
 async fn keep(
     peer: &PeerCluster,
     link: &Link,
-    mut control: Wire,
+    control: &mut Wire,
     homes: Option<&HomesListener>,
 ) -> LinkError {
     let (mut take_homes, mut asked) = (None, Instant::now());

@@ -63,7 +63,7 @@ struct Admitted<'a> {
 }
 
 impl Load {
-    /// Admits no more requests, because the receiving syncer is stopping.
+    /// Admits no more requests, because a syncer is stopping or has given up the link.
     pub fn close(&self) {
         self.0.lock().is_closed = true;
     }

@@ -37,12 +37,18 @@ impl Echo {
 }
 
 async fn start(version: u8) -> (Arc<Echo>, Path, watch::Receiver<LinkStatus>) {
+    let (echo, path, tls) = start_peer(version).await;
+    let status = dial(&tls, path.address, 10.0);
+    (echo, path, status)
+}
+
+/// The peer, the path to it, and the identity that may dial it.
+async fn start_peer(version: u8) -> (Arc<Echo>, Path, Tls) {
     let (ca, echo) = (authority(), Arc::new(Echo { version: Some(version), ..Echo::default() }));
     let tls = |cluster| ca.tls(identity(cluster, Role::Syncer, "s1")).unwrap();
     let sink = Sink { knows: EAST, echo: Arc::clone(&echo), ..Sink::default() };
     let path = Path::start(listen(&tls(WEST), Arc::new(sink)), Duration::ZERO, 0.0).await;
-    let status = dial(&tls(EAST), path.address, 10.0);
-    (echo, path, status)
+    (echo, path, tls(EAST))
 }
 
 fn request(link: &Arc<Link>) -> JoinHandle<Relayed> {
@@ -112,4 +118,21 @@ async fn a_stopping_peer_is_released_once_its_requests_are_answered() {
     timeout(DEADLINE, echo.stopping.closed()).await.unwrap();
     assert!(matches!(held.await, Ok(Relayed::Answered(_))));
     assert!(matches!(request(&link).await, Ok(Relayed::Unavailable(_))));
+}
+
+#[tokio::test]
+async fn a_stopped_dialer_keeps_its_link_only_for_the_requests_in_flight() {
+    let (echo, path, tls) = start_peer(LINK_VERSION).await;
+    let (sender, mut status) = watch::channel(LinkStatus::Down(String::new()));
+    let dialing = tokio::spawn(Arc::new(dialer(&tls, &[path.address], 10.0)).run(sender));
+    let link = up(&mut status).await;
+    echo.holds.send_replace(true);
+    let held = request(&link);
+    echo.has_executed(1).await;
+    dialing.abort();
+    assert!(timeout(2 * PING_TIMEOUT_MIN, link.connection.closed()).await.is_err());
+    assert!(matches!(request(&link).await, Ok(Relayed::Unavailable(_))));
+    echo.holds.send_replace(false);
+    assert_eq!(held.await.unwrap(), Relayed::Answered("a".into()));
+    timeout(DEADLINE, link.connection.closed()).await.unwrap();
 }
