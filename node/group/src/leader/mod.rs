@@ -57,7 +57,6 @@ use crate::sync::full::import_request::{ImportResult, StateRequest, StateStep};
 use crate::sync::home::notice::{Notice, NoticeRequest};
 use crate::sync::home::{Moment, follow_accepted_loss, settle};
 use crate::sync::live_set::LiveSet;
-use crate::sync::lost_histories::shared_holes;
 use crate::sync::{batch, cursor, enable, incarnation, incomplete, lost_histories, reconcile};
 use flotilla_eval::large_writes::Refusal;
 use flotilla_eval::{EvalContext, MeteredRows, ScanCache, Txn};
@@ -373,8 +372,6 @@ impl Leader {
                             // A paused peer is removed without a fence.
                             let gone = &(&known.live - &set.live) | &set.fenced;
                             incomplete::stop_waiting_for(&mut view, moment, &gone)?;
-                            let sets = (&known, &set);
-                            shared_holes::follow_live_set(&mut view, &context, moment.now, sets)?;
                             view.put(keys::single(keys::LIVE), set.encode(), Parts::NONE);
                             follow_accepted_loss(&mut view, &context, (&known, &cursors))?;
                             set

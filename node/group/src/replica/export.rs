@@ -132,7 +132,9 @@ impl SyncSnapshots {
         }
         let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
-        fit_to_reader(&mut state, &group.policy.get(), peer)?;
+        let policy = group.policy.get();
+        list_hidden_holes(&mut state, &rows, &policy, peer).map_err(|error| unreadable(&error))?;
+        fit_to_reader(&mut state, &policy, peer)?;
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
@@ -223,6 +225,24 @@ fn basis_at(
     Basis::read(&group.context, meta, rows, stored_bytes).map_err(|error| unreadable(&error))
 }
 
+fn reads_holes(policy: &Policy, peer: ClusterId) -> bool {
+    peer != ClusterId(0) && policy.allows(Feature::IncompleteCopies)
+}
+
+/// Adds the entries that wait for the end of a refill, if `peer` will not see the holes.
+pub(crate) fn list_hidden_holes(
+    state: &mut SyncSnapshotMeta,
+    rows: &dyn Rows,
+    policy: &Policy,
+    peer: ClusterId,
+) -> io::Result<()> {
+    let mark = incomplete::Mark::read(&View::new(rows, &mut Overlay::new()))?;
+    if let Some(mark) = mark.filter(|_| !reads_holes(policy, peer)) {
+        mark.shared.entries().add_to(state);
+    }
+    Ok(())
+}
+
 /// Removes from a snapshot what `peer` may be too old to read. Peer 0 is a tool.
 fn fit_to_reader(
     state: &mut SyncSnapshotMeta,
@@ -236,7 +256,7 @@ fn fit_to_reader(
         let has_home = state.home.is_some();
         state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
     }
-    if peer == ClusterId(0) || !policy.allows(Feature::IncompleteCopies) {
+    if !reads_holes(policy, peer) {
         // An earlier release cannot read the holes, and would rewind to this snapshot.
         let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
         let has_holes = state.holes.take().is_some();
@@ -310,10 +330,13 @@ pub fn snapshot_meta(
         forgotten_ms: gc_horizon::read(&view)?,
         heard: SourceWatermark::of(&cursors),
         fenced: set.barred_now(),
-        holes: incomplete::of_replica(&view, meta.clock)?.map(|mark| mark.holes),
+        holes: None,
         home: HomeRow::read(&view)?.map(Box::new),
         histories: histories.collect(),
     };
+    if let Some(mark) = incomplete::of_replica(&view, meta.clock)? {
+        mark.add_to(&mut cut);
+    }
     rollback_detection::add_gaps(&view, &mut cut)?;
     incomplete::screen::add_doubtful_slots(&view, &mut cut)?;
     if LocalRow::read(&view)?.has_accepted_loss {

@@ -43,7 +43,7 @@ const ENDED_MAX: usize = 256;
 /// A clock that was seen ahead is distrusted for its next 30 to 60 seconds.
 const DISTRUST_MS: u64 = 30_000;
 /// The history id of a cursor that a third cluster has advanced through another history.
-const UNKNOWN_HISTORY: Hlc = Hlc(u64::MAX);
+pub(crate) const UNKNOWN_HISTORY: Hlc = Hlc(u64::MAX);
 
 /// How far a source group had come here when its history id changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -85,6 +85,8 @@ pub(crate) enum IntervalList {
     DoubtfulSlots = 2,
     /// Not empty if the group lacks rows that no hole or entry lists (see `sync::lost_histories`).
     UnlistedLoss = 3,
+    /// The holes for which the entries list all that the group lacks.
+    ListedHoles = 4,
 }
 
 /// The timestamp up to which all writes of one source group have been received.
@@ -201,6 +203,18 @@ impl SyncSnapshotMeta {
         let all =
             self.histories.iter().filter(|(of, _)| *of == (self.origin, GroupId(list as u32)));
         Vec::from_iter(all.map(|(_, end)| end.0)).as_chunks().0.to_vec()
+    }
+
+    pub(crate) fn add_slots(&mut self, list: IntervalList, slots: SlotRange) {
+        self.add_interval(list, [slots.first.0.into(), slots.last.0.into()]);
+    }
+
+    pub(crate) fn slots_of(&self, list: IntervalList) -> Vec<SlotRange> {
+        let slots = |ends: [u64; 2]| {
+            let [first, last] = ends.map(|end| Slot(end.min(SlotRange::ALL.last.0.into()) as u16));
+            (first <= last).then_some(SlotRange { first, last })
+        };
+        self.intervals(list).into_iter().filter_map(slots).collect()
     }
 
     /// The watermarks of one cluster's groups, in all its incarnations.

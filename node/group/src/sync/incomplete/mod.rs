@@ -72,7 +72,8 @@ pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
     // In this order, because the entry that replaces the note may be applied between the reads.
     let (note, mark) = (LossNote::read(view, clock)?, Mark::read(view)?);
     let Some(note) = note else { return Ok(mark) };
-    let mark = mark.unwrap_or_default();
+    let mut mark = mark.unwrap_or_default();
+    mark.shared.note_loss();
     Ok(Some(Mark { holes: union(&mark.holes, &note.holes), ..mark }))
 }
 
@@ -98,7 +99,9 @@ pub(crate) fn take_note(
     };
     if matters {
         tombstones::note_loss(view, context, moment, &note.holes, context.stamp(written))?;
-        mark(view, &note.holes, written)?;
+        let mut earlier = Mark { written, ..Mark::read(view)?.unwrap_or_default() };
+        earlier.shared.note_loss();
+        mark(view, earlier, &note.holes)?;
     }
     Ok(())
 }
@@ -109,17 +112,15 @@ pub(crate) fn differs(view: &mut View<'_>, context: &GroupContext) -> io::Result
     let home = HomeRow::read(view)?.map(|row| row.statement.home.cluster);
     let is_standby = home.is_some_and(|home| home != context.origin.cluster);
     if is_standby && Mark::read(view)?.is_none() && !flaws::leaves_incomplete_unmarked() {
-        mark(view, &[context.slots], Hlc::ZERO)?;
+        mark(view, Mark::default(), &[context.slots])?;
     }
     Ok(())
 }
 
-fn mark(view: &mut View<'_>, holes: &[SlotRange], written: Hlc) -> io::Result<()> {
-    let Mark { holes: earlier, mut shared, .. } = Mark::read(view)?.unwrap_or_default();
-    let holes = union(&earlier, holes);
-    shared.received.clear();
-    let emptied = !home::has_rows(view, keys::HEAD)?;
-    Mark { holes, emptied, written, shared, ..Mark::default() }.write(view);
+/// Adds holes to a mark, and starts its refill again.
+fn mark(view: &mut View<'_>, earlier: Mark, holes: &[SlotRange]) -> io::Result<()> {
+    let (holes, emptied) = (union(&earlier.holes, holes), !home::has_rows(view, keys::HEAD)?);
+    Mark { holes, emptied, owed: Default::default(), ..earlier }.write(view);
     // A full sync in progress may have passed the rows that are lost now.
     import::abort(view, |_| true)
 }
@@ -134,11 +135,6 @@ impl Mark {
     fn is_covered_by(&self, vector: &Vector, own: ClusterId) -> bool {
         let heard = vector.iter().find(|(cluster, _)| *cluster == own);
         heard.map_or(Hlc::ZERO, |(_, stamp)| stamp.hlc) >= self.written
-    }
-
-    /// The holes that no peer has sent its rows of yet.
-    pub(crate) fn unfilled(&self) -> Vec<SlotRange> {
-        self.owed.values().fold(self.holes.clone(), |holes, owed| intersection(&holes, owed))
     }
 
     pub(crate) fn is_refilled_by(&self, peer: ClusterId) -> bool {
@@ -170,7 +166,8 @@ pub(crate) fn record_full_sync(
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
     tombstones::close_full_sync(view, context, cut)?;
-    let Some(mut mark) = Mark::read(view)? else { return inherit(view, context, moment, cut) };
+    inherit(view, context, moment, cut)?;
+    let Some(mut mark) = Mark::read(view)? else { return Ok(()) };
     let peer = cut.origin.cluster;
     // After a rejoin the old log is never shipped, so the peer gets nothing more from it.
     if !mark.is_covered_by(&cut.vector, context.origin.cluster)
@@ -199,7 +196,8 @@ fn inherit(
     cut: &SyncSnapshotMeta,
 ) -> io::Result<()> {
     let holes = cut.holes.iter().flatten().filter_map(|hole| hole.common(&context.slots));
-    let holes = Vec::from_iter(holes);
+    let (mut holes, earlier) = (Vec::from_iter(holes), Mark::read(view)?.unwrap_or_default());
+    earlier.holes.iter().for_each(|known| _ = cursor::take_slots(&mut holes, *known));
     if holes.is_empty() {
         return Ok(());
     }
@@ -208,8 +206,8 @@ fn inherit(
     let is_open = HomeRow::read(view)?.is_some_and(|row| row.is_open(context.origin.incarnation));
     if heard.unwrap_or_default() < cut.closed && has_third && !is_open {
         tombstones::note_loss(view, context, moment, &holes, cut.closed)?;
-        mark(view, &holes, Hlc::ZERO)?;
-        record_full_sync(view, context, moment, cut)?;
+        mark(view, earlier, &holes)?;
+        tombstones::close_full_sync(view, context, cut)?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ use std::io;
 pub(crate) fn add_doubtful_slots(view: &View<'_>, cut: &mut SyncSnapshotMeta) -> io::Result<()> {
     let doubtful = LostTombstones::read(view)?.unwrap_or_default().doubtful;
     for slots in doubtful.values().fold(Vec::new(), |all, more| super::union(&all, more)) {
-        cut.add_interval(IntervalList::DoubtfulSlots, [slots.first.0.into(), slots.last.0.into()]);
+        cut.add_slots(IntervalList::DoubtfulSlots, slots);
     }
     Ok(())
 }
@@ -47,11 +47,8 @@ impl Screen {
         context: &GroupContext,
         cut: &SyncSnapshotMeta,
     ) -> io::Result<Option<Screen>> {
-        let doubtful = cut.intervals(IntervalList::DoubtfulSlots).into_iter().map(|ends| {
-            let [first, last] = ends.map(|end| Slot(end as u16));
-            SlotRange { first, last }
-        });
-        let holes = Vec::from_iter(doubtful.chain(cut.holes.iter().flatten().copied()));
+        let doubtful = cut.slots_of(IntervalList::DoubtfulSlots);
+        let holes = [doubtful, cut.holes.clone().unwrap_or_default()].concat();
         if holes.is_empty() {
             return Ok(None);
         }

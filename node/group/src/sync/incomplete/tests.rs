@@ -3,7 +3,7 @@ use super::*;
 use crate::fuzz::sample;
 use crate::leader::Work;
 use crate::messages::sync::Answer;
-use crate::replica::export::snapshot_meta;
+use crate::replica::export::{list_hidden_holes, snapshot_meta};
 use crate::sync::full::changes::Basis;
 use crate::sync::full::import_request::{
     ImportResult, IntervalList, SourceWatermark, StateRequest, StateStep,
@@ -128,6 +128,19 @@ fn a_lagging_standby_inherits_the_holes_of_a_snapshot_until_a_third_cluster_fill
     assert_eq!([&home, &standby].map(is_incomplete), [false, true]);
     full_sync(&mut standby, snapshot(3, WRITTEN), |_| ());
     assert!(!is_incomplete(&standby));
+}
+
+#[test]
+fn a_lagging_standby_adds_the_holes_of_a_snapshot_to_its_own_and_asks_its_peers_again() {
+    let (mut solo, own_hole) = (with_home(2), SlotRange { first: Slot(100), last: Slot(100) });
+    lose(&mut solo, &[own_hole]);
+    full_sync(&mut solo, snapshot(3, WRITTEN), |_| ());
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..snapshot(2, WRITTEN) };
+    full_sync(&mut solo, holed, |_| ());
+    let mark = Mark::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().unwrap();
+    assert_eq!((mark.holes, mark.written), (vec![HOLE, own_hole], WRITTEN));
+    full_sync(&mut solo, snapshot(3, WRITTEN), |_| ());
+    assert!(!is_incomplete(&solo));
 }
 
 #[test]
@@ -923,31 +936,96 @@ fn a_rewind_forgets_what_other_sources_have_sent() {
 }
 
 #[test]
-fn shared_holes_are_listed_when_a_cluster_joins_or_returns_during_the_refill() {
+fn a_cluster_that_joins_or_returns_during_the_refill_makes_the_group_list_nothing() {
     for (live, fenced) in [(&[2, 3, 4][..], &[][..]), (&[2, 3, 5], &[4])] {
         let mut solo = holed_among(&[2, 3]);
         full_sync(&mut solo, holed_too(), |_| ());
-        assert_eq!(skips_by_writer(&solo, 1000), [false; 3]);
         solo.set_peers(3, live, fenced);
-        assert!(is_incomplete(&solo));
-        assert_eq!(skips_by_writer(&solo, 1000), [true, false, true]);
+        assert_eq!(skips_by_writer(&solo, 1000), [false; 3], "a peer would keep the entries");
+        full_sync(&mut solo, whole_until(9000), |_| ());
+        assert_eq!(skips_by_writer(&solo, 1000), [false; 3]);
     }
 }
 
 #[test]
-fn shared_holes_list_a_gap_of_the_other_source_that_the_lost_rows_had_shortened() {
-    let listing = |mut cut, after_ms| {
-        let lost = LostHistory { cluster: ClusterId(3), slots: HOLE, gap: gap(after_ms, 1501) };
-        LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut cut);
-        cut
-    };
-    let mut solo = having([1500, 1500]);
-    solo.set_peers(2, &[2, 3], &[4]);
-    full_sync(&mut solo, listing(between_peers(3, 1500), 1200), |_| ());
-    lose(&mut solo, &[HOLE]);
+fn a_reader_that_cannot_see_shared_holes_gets_their_entries() {
+    let mut solo = holed_among(&[2, 3]);
     full_sync(&mut solo, holed_too(), |_| ());
-    full_sync(&mut solo, listing(whole_until(9000), 900), |_| ());
+    let (six, four) = (FormatLevel::CURRENT, FormatLevel::FOUR);
+    for (peer, level, is_skipped) in [(2, six, false), (2, four, true), (0, six, true)] {
+        let (mut cut, mut policy) = (snapshot(1, WRITTEN), solo.leader.policy);
+        policy.shipped_level = level;
+        list_hidden_holes(&mut cut, &solo.rows, &policy, ClusterId(peer)).unwrap();
+        assert_eq!(cut.skips(HOLE.first, sample::stamp(1000, 3)), is_skipped, "{peer}");
+    }
+}
+
+#[test]
+fn a_lagging_group_does_not_vouch_for_the_holes_of_its_source_while_a_cluster_returns() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[2], &[3]);
+    solo.set_peers(3, &[2, 3], &[]);
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(2, 1500) };
+    full_sync(&mut solo, holed, |_| ());
+    assert_eq!(skips(&solo, [1200, 1201, 2000]), [false, true, true]);
+}
+
+/// The same snapshot with entries for the writes of this cluster.
+fn listing(mut cut: SyncSnapshotMeta, cluster: u8, gaps: &[Gap]) -> SyncSnapshotMeta {
+    let lost = |&gap| LostHistory { cluster: ClusterId(cluster), slots: HOLE, gap };
+    let all = gaps.iter().map(lost).collect();
+    LostHistories { all, ..LostHistories::default() }.add_to(&mut cut);
+    cut
+}
+
+#[test]
+fn shared_holes_list_a_gap_of_the_other_source_that_the_lost_rows_had_shortened() {
+    // Cluster 2 is the other source, and 3 has lost the slots too.
+    for writer in [2, 3] {
+        let holed = listing(holed_too(), writer, &[gap(1300, 1501)]);
+        let whole = listing(whole_until(9000), writer, &[gap(900, 1501)]);
+        for order in [[&holed, &whole], [&whole, &holed]] {
+            let mut solo = having([1000, 1000]);
+            solo.set_peers(2, &[2, 3], &[4]);
+            let earlier = listing(between_peers(3, 1000), writer, &[gap(1200, 1501)]);
+            full_sync(&mut solo, earlier, |_| ());
+            lose(&mut solo, &[HOLE]);
+            order.into_iter().for_each(|cut| full_sync(&mut solo, cut.clone(), |_| ()));
+            let skipped = [899, 1000].map(|ms| skips_by_writer(&solo, ms)[usize::from(writer - 1)]);
+            assert_eq!(skipped, [false, true], "{writer}");
+        }
+    }
+}
+
+#[test]
+fn shared_holes_list_a_gap_of_the_other_source_in_the_groups_own_writes() {
+    let mut solo = holed_among(&[2, 3]);
+    let whole = listing(whole_until(9000), 1, &[gap(900, 1100)]);
+    [holed_too(), whole].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+    // An entry that ended with the gap would go once all peers have reported a later watermark.
+    let lasting = row.all.iter().filter(|it| it.gap.before > Hlc::from_ms(2000));
+    let starts = Vec::from_iter(lasting.map(|it| (it.cluster, it.gap.after)));
+    assert_eq!(starts, [(HOME.cluster, Hlc::from_ms(900))]);
+}
+
+#[test]
+fn shared_holes_list_the_gap_of_a_source_that_knows_no_home_yet() {
+    let mut solo = holed_among(&[2, 3]);
+    solo.assign(1, 1);
+    let whole = listing(whole_until(9000), 3, &[gap(900, 1100)]);
+    [whole, holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
     assert_eq!([899, 1000].map(|ms| skips_by_writer(&solo, ms)[2]), [false, true]);
+}
+
+#[test]
+fn shared_holes_trust_no_watermark_while_a_peer_lists_nothing_that_it_skips() {
+    let mut solo = holed_among(&[2, 3]);
+    let mut policy = solo.leader.policy;
+    policy.shipped_level = FormatLevel::FIVE;
+    solo.leader.set_policy(policy);
+    [whole_until(9000), holed_too()].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    assert_eq!(skips_by_writer(&solo, 1000), [true, false, true]);
 }
 
 #[test]
@@ -1070,10 +1148,8 @@ fn a_log_that_continues_inside_an_entry_leaves_it() {
 }
 
 /// The same snapshot with an entry for the writes of cluster 2.
-fn skipping(mut cut: SyncSnapshotMeta, gap: Gap) -> SyncSnapshotMeta {
-    let lost = LostHistory { cluster: ClusterId(2), slots: HOLE, gap };
-    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut cut);
-    cut
+fn skipping(cut: SyncSnapshotMeta, gap: Gap) -> SyncSnapshotMeta {
+    listing(cut, 2, &[gap])
 }
 
 #[test]
@@ -1248,17 +1324,134 @@ fn a_wiped_standby_does_not_vouch_for_its_own_writes_in_the_holes_of_its_source(
     }
 }
 
-#[test]
-fn a_lagging_peer_widens_nothing_that_the_same_refill_has_shortened() {
+/// A group that clusters 3 and 4 must refill, while cluster 2 is fenced.
+fn holed_with_two_sources() -> Solo {
     let mut solo = having([1500, 1500]);
     solo.set_peers(2, &[3, 4], &[2]);
     full_sync(&mut solo, snapshot(4, WRITTEN), |_| ());
     lose(&mut solo, &[HOLE]);
-    full_sync(&mut solo, between_peers(3, 1200), |_| ());
+    solo
+}
+
+/// The snapshot of cluster 4, with the writes of cluster 2 up to this time.
+fn of_fourth(heard_ms: u64) -> SyncSnapshotMeta {
+    SyncSnapshotMeta { heard: between_peers(3, heard_ms).heard, ..snapshot(4, WRITTEN) }
+}
+
+#[test]
+fn a_refill_lists_only_what_the_source_that_is_furthest_ahead_lacks() {
+    for (heard_ms, expected) in [(1200, [false, true]), (1500, [false; 2])] {
+        let (ahead, behind) = (after_fence(heard_ms, 100), of_fourth(800));
+        for order in [[&ahead, &behind], [&behind, &ahead]] {
+            let mut solo = holed_with_two_sources();
+            order.into_iter().for_each(|cut| full_sync(&mut solo, cut.clone(), |_| ()));
+            assert!(!is_incomplete(&solo));
+            assert_eq!(skips(&solo, [1200, 1201]), expected, "{heard_ms}");
+        }
+    }
+}
+
+#[test]
+fn a_lagging_source_widens_no_entry_by_what_another_has_sent_between_two_gaps() {
+    let mut solo = holed_with_two_sources();
+    let ahead = listing(between_peers(3, 1500), 2, &[gap(100, 200), gap(1200, 1400)]);
+    let behind = listing(of_fourth(1500), 2, &[gap(100, 200), gap(900, 1400)]);
+    [ahead, behind].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    assert_eq!(skips(&solo, [150, 1000, 1300]), [true, false, true]);
+}
+
+#[test]
+fn a_refill_drops_no_cold_start_that_the_watermark_of_a_source_has_jumped_over() {
+    let mut jumped = between_peers(3, 1900);
+    jumped.histories[0].1 = Hlc::from_ms(1400);
+    let listed = skipping(of_fourth(1300), gap(1300, 1400));
+    for order in [[&jumped, &listed], [&listed, &jumped]] {
+        let mut solo = holed_with_two_sources();
+        order.into_iter().for_each(|cut| full_sync(&mut solo, cut.clone(), |_| ()));
+        assert_eq!(skips(&solo, [1250, 1350, 1450]), [false, true, false]);
+    }
+}
+
+#[test]
+fn shared_holes_list_nothing_of_a_cluster_that_has_only_restarted() {
+    let (mut solo, mut whole) = (holed_among(&[2, 3]), whole_until(9000));
+    whole.histories[0].1 = Hlc::from_ms(5000);
+    [holed_too(), whole].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    assert_eq!(skips_by_writer(&solo, 1000), [false; 3]);
+}
+
+/// A group that has inherited the hole of cluster 3, which is ahead in the writes of cluster 2.
+fn inheriting(fenced: &[u8]) -> Solo {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3, 4], fenced);
+    full_sync(&mut solo, snapshot(4, WRITTEN), |_| ());
+    full_sync(&mut solo, holed_too(), |_| ());
     assert!(is_incomplete(&solo));
-    let heard = between_peers(3, 800).heard;
-    full_sync(&mut solo, SyncSnapshotMeta { heard, ..snapshot(4, WRITTEN) }, |_| ());
-    assert_eq!(skips(&solo, [1200, 1201]), [false, true]);
+    solo
+}
+
+/// Whether a group with the same hole would take this one's word for the early writes of cluster 2.
+fn refills_early_writes(source: &Solo) -> bool {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    let mut cut = snapshot_meta(&source.context, &meta, &source.rows).unwrap();
+    let (own, origin) = (cut.origin, snapshot(3, WRITTEN).origin);
+    cut.histories.iter_mut().filter(|((of, _), _)| *of == own).for_each(|it| it.0.0 = origin);
+    cut.heard.retain(|it| it.origin.cluster == ClusterId(2));
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    lose(&mut solo, &[HOLE]);
+    let SyncSnapshotMeta { holes, heard, histories, .. } = cut;
+    full_sync(
+        &mut solo,
+        SyncSnapshotMeta { holes, heard, histories, ..between_peers(3, 0) },
+        |_| (),
+    );
+    assert!(!is_incomplete(&solo));
+    let [early, late] = skips(&solo, [1000, 1300]);
+    assert!(late);
+    !early
+}
+
+#[test]
+fn a_group_that_has_only_inherited_a_hole_vouches_for_what_it_had_there() {
+    let mut solo = inheriting(&[2]);
+    assert!(refills_early_writes(&solo));
+    let behind = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..of_fourth(800) };
+    full_sync(&mut solo, behind, |_| ());
+    assert!(!is_incomplete(&solo));
+    assert_eq!(skips(&solo, [1000, 1300]), [false, true]);
+}
+
+#[test]
+fn an_inherited_hole_counts_without_its_entries_and_after_a_loss() {
+    assert!(!refills_early_writes(&inheriting(&[])), "no cluster was away");
+    let mut solo = inheriting(&[2]);
+    solo.rows.insert(LossNote::ROW, LossNote { holes: vec![HOLE], ..LossNote::default() }.encode());
+    assert!(!refills_early_writes(&solo));
+    lose(&mut solo, &[HOLE]);
+    assert!(!refills_early_writes(&solo));
+}
+
+#[test]
+fn an_entry_from_the_hole_of_a_source_begins_at_the_groups_own_watermark() {
+    let mut solo = having([1000, 1500]);
+    solo.set_peers(2, &[2, 3], &[4]);
+    full_sync(&mut solo, skipping(holed_too(), gap(1300, 1400)), |_| ());
+    let writer = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(2, 1500) };
+    full_sync(&mut solo, writer, |_| ());
+    assert!(!is_incomplete(&solo));
+    assert_eq!(skips(&solo, [900, 1100]), [false, true]);
+}
+
+#[test]
+fn a_group_takes_over_the_entries_of_inherited_holes_from_a_source_that_knows_no_home_yet() {
+    let mut solo = having([1000, 1500]);
+    solo.assign(1, 3);
+    solo.set_peers(2, &[3], &[2]);
+    let mut cut = skipping(holed_too(), gap(1200, 1501));
+    cut.add_slots(IntervalList::ListedHoles, HOLE);
+    full_sync(&mut solo, cut, |_| ());
+    assert_eq!(skips(&solo, [1100, 1300]), [false, true]);
 }
 
 #[test]
@@ -1339,10 +1532,13 @@ fn the_rows_have_these_bytes() {
     let fields = [1, 1, 0, 3, 0, 7, 1, 0, 0, 0, 0, 0, 0, 0, 9, 1, 2, 0];
     assert_eq!(unseal(&mark.encode()).unwrap(), fields);
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);
-    let received = vec![Received { cluster: ClusterId(2), slots: HOLE, end: Hlc(5) }];
-    let shared = SharedHoles { slots: vec![HOLE], ends: [(ClusterId(3), Hlc(8))].into(), received };
+    let [after, end, history] = [4, 5, 3].map(Hlc);
+    let received = vec![Received { cluster: ClusterId(2), slots: HOLE, after, end, history }];
+    let ends = [(ClusterId(3), Hlc(8))].into();
+    let shared = SharedHoles { slots: vec![HOLE], ends, received, listed: vec![HOLE] };
     let mark = Mark { shared, ..mark };
-    let (ends, received) = ([1, 3, 0, 0, 0, 0, 0, 0, 0, 8], [0, 0, 0, 0, 0, 0, 0, 5]);
+    let ends = [1, 3, 0, 0, 0, 0, 0, 0, 0, 8];
+    let received = [[4, 5, 3].map(u64::to_be_bytes).concat(), vec![1, 0, 3, 0, 7]].concat();
     let fields = [&[2], &fields[1..], &[1, 0, 3, 0, 7], &ends, &[1, 2, 0, 3, 0, 7], &received];
     assert_eq!(unseal(&mark.encode()).unwrap(), fields.concat());
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);

@@ -31,30 +31,19 @@ pub(crate) fn note_batch(
 ) -> io::Result<()> {
     let Some(from) = old.map(|old| old.closed.hlc) else { return Ok(()) };
     let (stored, to) = (LostHistories::stored(view)?, batch.closed.hlc);
-    if stored.all.is_empty() || !is_unbroken(history_at(new, batch.origin), from) {
+    let history = history_at(new, batch.origin);
+    if stored.all.is_empty() || !is_unbroken(history, from) {
         return Ok(());
     }
-    let mut row = LostHistories { all: Vec::new(), ..stored };
-    for &lost in &stored.all {
-        let is_reached =
-            lost.cluster == batch.origin.cluster && (from..to).contains(&lost.gap.after);
-        let Some(slots) = lost.slots.common(&batch.source_slots).filter(|_| is_reached) else {
-            row.all.push(lost);
-            continue;
-        };
-        row.all.extend(lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost }));
-        let mut rest = LostHistory { slots, ..lost };
-        rest.gap.after = to;
-        row.all.extend(rest.gap.contains(after(to)).then_some(rest));
-    }
+    let mut row = stored.clone();
+    row.advance((batch.origin.cluster, batch.source_slots), from..to, history);
     row.replace(view, batch.target, &stored);
     Ok(())
 }
 
 /// Tells the receiver of a snapshot that its watermarks pass rows which it does not list.
 pub(crate) fn mark_unlisted_loss(cut: &mut SyncSnapshotMeta) {
-    let ends = [cut.slots.first, cut.slots.last].map(|slot| slot.0.into());
-    cut.add_interval(IntervalList::UnlistedLoss, ends);
+    cut.add_slots(IntervalList::UnlistedLoss, cut.slots);
 }
 
 pub(super) fn has_unlisted_loss(cut: &SyncSnapshotMeta) -> bool {
@@ -89,7 +78,7 @@ fn is_fenced(set: &LiveSet, cut: &SyncSnapshotMeta, heard: &SourceWatermark) -> 
 /// One of the two copies of a full sync.
 struct Holder<'a> {
     slots: SlotRange,
-    holes: &'a [SlotRange],
+    holes: Vec<SlotRange>,
     entries: &'a [LostHistory],
     /// Its watermarks that count, each with its history id.
     heard: Vec<(SourceWatermark, Hlc)>,
@@ -116,7 +105,7 @@ impl Holder<'_> {
                 && it.gap.after < lost.gap.before
                 && lost.gap.after < it.gap.before
         });
-        for lacking in skipping.map(|it| &it.slots).chain(self.holes) {
+        for lacking in skipping.map(|it| &it.slots).chain(&self.holes) {
             cursor::take_slots(&mut slots, *lacking);
         }
         slots
@@ -141,7 +130,7 @@ impl LostHistories {
             let heard = heard.iter().filter(is_fenced).map(|it| (*it, history(it))).collect();
             holders.push(Holder {
                 slots: context.slots,
-                holes: merged.lacking(&context.slots),
+                holes: merged.lacking(context.slots),
                 entries: earlier,
                 heard,
             });
@@ -158,7 +147,7 @@ impl LostHistories {
             let closed = Stamp { hlc: after(closed.hlc), ..closed };
             let own = cut.vector.iter().find(|(of, _)| *of == origin.cluster);
             let own = own.map(|(_, id)| (SourceWatermark { origin, group, slots, closed }, id.hlc));
-            let holes = cut.holes.as_deref().unwrap_or_default();
+            let holes = cut.unlisted_holes();
             holders.push(Holder {
                 slots,
                 holes,

@@ -2,7 +2,7 @@
 
 use super::{LostHistory, Merged, after};
 use crate::context::GroupContext;
-use crate::sync::cursor;
+use crate::sync::cursor::{self, Cursors};
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::HomeRow;
 use crate::sync::incomplete::intersection;
@@ -63,39 +63,44 @@ pub(super) fn latest<'a>(
     ends
 }
 
-/// The clusters that either copy has fenced. A refill stops waiting for one that is cut off, even
-/// before its fence.
+/// The clusters that either copy has fenced, or `None` if no cluster is away. A refill stops waiting
+/// for one that is cut off, even before its fence.
 pub(super) fn fenced(
-    set: &LiveSet,
-    home: Option<&HomeRow>,
+    context: &GroupContext,
+    (set, home): (&LiveSet, Option<&HomeRow>),
+    cursors: &Cursors,
     cut: &SyncSnapshotMeta,
-) -> BTreeSet<ClusterId> {
+) -> Option<BTreeSet<ClusterId>> {
     let cut_off = home.into_iter().flat_map(|row| row.cut_off.keys());
     let mut fenced = set.fenced.clone();
     fenced.extend(cut.fenced.iter().map(|(cluster, _)| cluster));
     fenced.extend(cut_off.filter(|it| set.live.contains(it)));
-    fenced
+    // A cluster without this namespace never sends its rows, and has no watermark.
+    let heard =
+        cursors.keys().map(|(origin, _)| origin).chain(cut.heard.iter().map(|it| &it.origin));
+    let is_any_returning = heard.map(|origin| origin.cluster).any(|it| {
+        it != cut.origin.cluster
+            && set.live.contains(&it)
+            && set.is_away(it, cursors, context.slots)
+    });
+    (is_any_returning || !fenced.is_empty()).then_some(fenced)
 }
 
 /// The writes that only a fenced cluster may still have. The other rules shorten these entries.
 pub(super) fn entries(
     context: &GroupContext,
     now: Hlc,
-    (set, home): (&LiveSet, Option<&HomeRow>),
+    (set, fenced): (&LiveSet, &BTreeSet<ClusterId>),
     cold_starts: &[Gap],
     merged: Merged<'_>,
 ) -> Vec<LostHistory> {
     let (cut, heard, mut all) = (merged.cut, SourceWatermark::of(merged.cursors), Vec::new());
-    let fenced = fenced(set, home, cut);
-    if fenced.is_empty() {
-        return all;
-    }
     let side = |cluster, holes: &[SlotRange], heard| {
         let shared = holes.iter().filter_map(|it| it.common(&cut.slots)?.common(&context.slots));
         Side { cluster, holes: shared.collect(), heard }
     };
-    let mut ours = side(context.origin.cluster, &merged.mark.holes, &heard[..]);
-    let mut theirs = side(cut.origin.cluster, cut.holes.as_deref().unwrap_or_default(), &cut.heard);
+    let mut ours = side(context.origin.cluster, &merged.mark.unlisted_holes(), &heard[..]);
+    let mut theirs = side(cut.origin.cluster, &cut.unlisted_holes(), &cut.heard);
     let their_holes = theirs.holes.clone();
     // Rule 7 lists these.
     for slots in intersection(&ours.holes, &their_holes) {

@@ -17,10 +17,10 @@
 //!
 //! An incomplete copy (see `incomplete`) skips writes too:
 //!
-//! 6. While a cluster is fenced, a full sync adds an entry for the holes of a copy that is ahead of
+//! 6. While a cluster is away, a full sync adds an entry for the holes of a copy that is ahead of
 //!    the other in the writes of a fenced or removed cluster, or in those of the source. Only the
-//!    fenced cluster may still have the writes in between.
-//! 7. If both copies have lost the same slots while a cluster is fenced, the end of the refill adds
+//!    cluster that is away may still have the writes in between.
+//! 7. If both copies have lost the same slots while a cluster is away, the end of the refill adds
 //!    entries for the writes to those slots that no source has sent. A live third cluster's writes
 //!    are listed only if the loss is accepted.
 //! 8. A full sync also adds one for the source's holes if the group has lost its own writes there.
@@ -43,11 +43,20 @@
 //!     fence still bounds it: like any write that only a fenced cluster has, the write survives a
 //!     later delete or expiry.
 //!
+//! The sources of a refill come in any order, and may each lack other writes:
+//!
+//! 13. In the group's holes an entry gets the earliest start that either copy knows, and is then
+//!     shortened or dropped by the writes for which the sources since the loss have vouched. A
+//!     source with an accepted loss vouches for none, nor does any while a peer is below level 6.
+//! 14. A lagging group that inherits holes while a cluster is away keeps its rows there, and rule 6
+//!     lists all that it skips. These rules do not count those slots as holes while the entries last.
+//!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
 
 mod caught_up;
 mod holes;
+mod listed_holes;
 pub(crate) mod shared_holes;
 #[cfg(test)]
 mod tests;
@@ -56,9 +65,9 @@ pub(crate) use caught_up::{mark_unlisted_loss, note_batch};
 
 use crate::context::GroupContext;
 use crate::sync::cursor::{self, Cursors, SourceGroup};
-use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
+use crate::sync::full::import_request::{IntervalList, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::{HomeRow, LocalRow, Moment};
-use crate::sync::incomplete::Mark;
+use crate::sync::incomplete::{Mark, intersection};
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::reconcile;
 use crate::sync::rollback_detection::Gap;
@@ -73,6 +82,7 @@ use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
+use std::ops::Range;
 
 const VERSION: u8 = 1;
 /// Of a row that ends with `garbage_kept_until`.
@@ -125,10 +135,10 @@ pub(crate) struct Merged<'a> {
     pub local: &'a LocalRow,
 }
 
-impl<'a> Merged<'a> {
+impl Merged<'_> {
     /// The slots in which the group's watermarks prove nothing. A rewind replaces all its rows.
-    fn lacking(self, own: &'a SlotRange) -> &'a [SlotRange] {
-        if self.local.rewinding { std::slice::from_ref(own) } else { &self.mark.holes }
+    fn lacking(self, own: SlotRange) -> Vec<SlotRange> {
+        if self.local.rewinding { vec![own] } else { self.mark.unlisted_holes() }
     }
 }
 
@@ -284,6 +294,24 @@ impl LostHistories {
         whole.into_iter().for_each(|slots| self.shorten(cluster, slots, had));
     }
 
+    /// Moves the entries of `cluster` in `slots` that begin in `had` to its end. It drops those that
+    /// `had` passes, unless they precede `history`: a watermark can jump over a cold start.
+    fn advance(&mut self, (cluster, slots): (ClusterId, SlotRange), had: Range<Hlc>, history: Hlc) {
+        for lost in std::mem::take(&mut self.all) {
+            let has_rest = lost.gap.contains(after(had.end));
+            let is_reached = lost.cluster == cluster
+                && had.contains(&lost.gap.after)
+                && (has_rest || history < lost.gap.before);
+            let Some(slots) = lost.slots.common(&slots).filter(|_| is_reached) else {
+                self.all.push(lost);
+                continue;
+            };
+            self.all.extend(lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost }));
+            let gap = Gap { after: had.end, ..lost.gap };
+            self.all.extend(has_rest.then_some(LostHistory { slots, gap, ..lost }));
+        }
+    }
+
     /// Removes and returns the parts of the entries in these slots.
     fn take(&mut self, holes: &[SlotRange]) -> Vec<LostHistory> {
         let mut taken = Vec::new();
@@ -296,26 +324,45 @@ impl LostHistories {
         taken
     }
 
+    /// Rule 2: the entries of the snapshot that the group takes over.
+    fn adopted(&self, context: &GroupContext, merged: Merged<'_>) -> Vec<LostHistory> {
+        let Merged { cut, cursors, .. } = merged;
+        let mut slots = vec![context.slots];
+        if cut.home.is_some() != self.has_home {
+            slots = intersection(&slots, &cut.slots_of(IntervalList::ListedHoles));
+        }
+        let mut theirs = LostHistories { all: Self::of_snapshot(cut), ..LostHistories::default() };
+        theirs.all = theirs.take(&slots);
+        // In its holes the source may also lack the writes before an entry.
+        for mut lost in theirs.take(&cut.unlisted_holes()) {
+            if lost.cluster != context.origin.cluster {
+                let heard = cursor::version_vector(cursors, lost.slots);
+                let heard = heard.iter().find(|(cluster, _)| *cluster == lost.cluster);
+                lost.gap.after = heard.map_or(Hlc::ZERO, |(_, had)| had.hlc).min(lost.gap.after);
+            }
+            theirs.all.push(lost);
+        }
+        theirs.all
+    }
+
     /// Rules 2 and 3, with the `new` entries for the holes of this full sync.
     fn merge(&mut self, context: &GroupContext, now: Hlc, new: &[LostHistory], merged: Merged<'_>) {
         let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
         let (our_entries, their_entries) = (self.all.clone(), Self::of_snapshot(cut));
-        // The group has lost the rows that had shortened these, so all other entries come first.
-        let outdated = self.take(&merged.mark.unfilled());
-        new.iter().for_each(|lost| self.add(*lost));
-        let is_alike = cut.home.is_some() == self.has_home;
-        let adopted = if is_alike { &their_entries[..] } else { &[] };
-        for lost in adopted {
-            if let Some(slots) = lost.slots.common(&context.slots) {
-                self.add(LostHistory { slots, ..*lost });
-                self.merged_at = now;
-            }
+        let (our_holes, their_holes) = (merged.lacking(context.slots), cut.unlisted_holes());
+        // The group may have lost the rows that had shortened these, so the earliest start counts.
+        let mut all = [new, &self.take(&our_holes)].concat();
+        let adopted = self.adopted(context, merged);
+        if !adopted.is_empty() {
+            self.merged_at = now;
         }
-        outdated.into_iter().for_each(|lost| self.add(lost));
-        let we_lack = (merged.lacking(&context.slots), &our_entries[..]);
-        let they_lack = (cut.holes.as_deref().unwrap_or_default(), &their_entries[..]);
+        all.extend(&adopted);
+        all.sort_by_key(|lost| lost.gap.after);
+        all.into_iter().for_each(|lost| self.add(lost));
+        let we_lack = (&our_holes[..], &our_entries[..]);
+        let they_lack = (&their_holes[..], &their_entries[..]);
         for (entries, copy, lacks) in
-            [(&our_entries[..], context.slots, we_lack), (adopted, cut.slots, they_lack)]
+            [(&our_entries[..], context.slots, we_lack), (&adopted[..], cut.slots, they_lack)]
         {
             for (it, slots) in entries.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
                 self.shorten_by(lacks, (it.cluster, slots, it.gap.after));
@@ -397,14 +444,22 @@ pub(crate) fn follow(
         let (set, cursors) = (LiveSet::read(view)?.unwrap_or_default(), cursor::read_view(view)?);
         if let Some(merged) = merged {
             let home = HomeRow::read(view)?;
-            let mut new =
-                holes::entries(context, moment.now, (&set, home.as_ref()), &cold_starts, merged);
-            // These are in the row by now, but must also come before the source's entries.
+            let fenced = holes::fenced(context, (&set, home.as_ref()), merged.cursors, merged.cut);
+            let mut new = fenced.as_ref().map_or(Vec::new(), |fenced| {
+                holes::entries(context, moment.now, (&set, fenced), &cold_starts, merged)
+            });
+            let is_alike = merged.cut.home.is_some() == row.has_home;
+            match fenced.is_some() && is_alike && moment.allows(Feature::RefillTombstones) {
+                true => listed_holes::add(view, merged.mark)?,
+                false => listed_holes::forget(view)?,
+            }
+            // These are in the row by now, but rule 12 must also cover the last source's garbage.
             if Mark::read(view)?.is_none() {
-                new.extend(merged.mark.shared.entries());
+                new.extend(merged.mark.shared.entries().all);
             }
             let earlier = row.all.clone();
             row.merge(context, moment.now, &new, merged);
+            merged.mark.shared.shorten(&mut row, &merged.mark.holes);
             caught_up::inherit_loss(view, cluster, &set, merged)?;
             // A peer of an earlier level lists nothing that it skips.
             if moment.allows(Feature::RefillTombstones) {
@@ -416,10 +471,14 @@ pub(crate) fn follow(
         }
         let peers = Peers::new(context, &set, &cursors);
         let deferred = reconcile::deferred_clusters(view)?;
-        row.all.retain(|lost| {
+        let (kept, dropped): (Vec<_>, _) = row.all.iter().partition(|lost| {
             peers.may_have(lost, row.merged_at)
                 || (deferred.contains(&lost.cluster) && !peers.has_passed(lost))
         });
+        row.all = kept;
+        if dropped.iter().any(|lost| lost.cluster != cluster) {
+            listed_holes::forget(view)?;
+        }
         if merged.is_none() && row.all.iter().any(|lost| peers.is_peer(lost.cluster)) {
             row.merged_at = moment.now;
         }

@@ -1,8 +1,9 @@
-//! Rule 7: the entries for slots that a group and a source of its refill have both lost.
+//! What the sources of a refill have sent (rule 13), and the entries for the slots that one of them
+//! has lost too (rule 7).
 //!
-//! Another source may have those writes, so the group adds the entries only when the refill ends,
-//! or a cluster joins or returns. Entries that it added sooner would spread to the peers, where no
-//! later watermark takes them back. Meanwhile the holes in its snapshots protect the writes.
+//! Another source may have those writes, so the group adds the entries only when the refill ends.
+//! Entries that it added sooner would spread to the peers, where no later watermark takes them
+//! back. Meanwhile the holes in its snapshots protect the writes.
 
 use super::caught_up::has_unlisted_loss;
 use super::holes::{latest, through};
@@ -14,6 +15,7 @@ use crate::sync::home::{HomeRow, LocalRow, Moment};
 use crate::sync::incarnation::{put_ranges, take_ranges};
 use crate::sync::incomplete::{Mark, intersection, union};
 use crate::sync::live_set::LiveSet;
+use crate::sync::receipts::UNKNOWN_HISTORY;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::view::View;
 use flotilla_topology::features::Feature;
@@ -26,38 +28,55 @@ use std::io;
 /// Cluster ids are 1 to 255.
 const CLUSTERS_MAX: usize = 255;
 
-/// A source has sent all that `cluster` wrote to `slots` up to `end`.
+/// A source has sent all that `cluster` wrote to `slots` later than `after`, up to `end`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Received {
     pub cluster: ClusterId,
     pub slots: SlotRange,
+    pub after: Hlc,
     pub end: Hlc,
+    /// The history id of the source's watermark, which may have jumped over earlier cold starts.
+    pub history: Hlc,
 }
 
 impl Received {
     fn includes(&self, other: &Received) -> bool {
         self.cluster == other.cluster
             && self.slots.common(&other.slots) == Some(other.slots)
+            && self.after <= other.after
             && self.end >= other.end
+            && self.history <= other.history
     }
 
-    /// How far a snapshot has each cluster's writes without a gap.
+    /// The parts outside an entry.
+    fn without(self, lost: &LostHistory) -> Vec<Received> {
+        let shared = self.slots.common(&lost.slots).filter(|_| self.cluster == lost.cluster);
+        let Some(slots) = shared else { return vec![self] };
+        let last_lost = Hlc(lost.gap.before.0.saturating_sub(1));
+        let earlier = Received { slots, end: self.end.min(lost.gap.after), ..self };
+        let later = Received { slots, after: self.after.max(last_lost), ..self };
+        let beside = self.slots.without(&slots).map(|slots| Received { slots, ..self });
+        beside.chain([earlier, later]).filter(|it| it.after < it.end).collect()
+    }
+
+    /// The writes for which a snapshot vouches in a rejoin.
     fn of_snapshot(cut: &SyncSnapshotMeta) -> Vec<Received> {
-        let heard = cut.heard.iter().map(|it| (it.origin.cluster, it.slots, it.closed.hlc));
-        let own = (cut.origin.cluster, cut.slots, cut.closed.hlc);
-        let (entries, mut all) = (LostHistories::of_snapshot(cut), Vec::new());
-        for (cluster, slots, closed) in heard.chain([own]) {
-            let mut add = |left: &[SlotRange], end| {
-                all.extend(left.iter().map(|&slots| Received { cluster, slots, end }));
-            };
+        let heard = cut.heard.iter().map(|it| {
+            let history = cut.histories.iter().find(|(of, _)| *of == (it.origin, it.group));
+            (it.origin.cluster, it.slots, it.closed.hlc, history.map(|(_, id)| *id))
+        });
+        let history = cut.vector.iter().find(|(of, _)| *of == cut.origin.cluster);
+        let own = (cut.origin.cluster, cut.slots, cut.closed.hlc, history.map(|(_, id)| id.hlc));
+        let (holes, mut all) = (cut.unlisted_holes(), Vec::new());
+        for (cluster, slots, end, history) in heard.chain([own]) {
             let mut left = Vec::from_iter(slots.common(&cut.slots));
-            cut.holes.iter().flatten().for_each(|hole| _ = cursor::take_slots(&mut left, *hole));
-            let listed = entries.iter().filter(|it| it.cluster == cluster);
-            if let Some(start) = listed.clone().map(|it| it.gap.after).min() {
-                add(&left, start.min(closed));
-            }
-            listed.for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
-            add(&left, closed);
+            holes.iter().for_each(|hole| _ = cursor::take_slots(&mut left, *hole));
+            let (after, history) = (Hlc::ZERO, history.filter(|id| *id != Hlc::ZERO));
+            let history = history.unwrap_or(UNKNOWN_HISTORY);
+            all.extend(left.iter().map(|&slots| Received { cluster, slots, after, end, history }));
+        }
+        for lost in LostHistories::of_snapshot(cut) {
+            all = all.iter().flat_map(|it| it.without(&lost)).take(ENTRIES_MAX).collect();
         }
         all
     }
@@ -70,9 +89,11 @@ pub(crate) struct SharedHoles {
     pub slots: Vec<SlotRange>,
     /// The last write of each cluster that the entries must cover.
     pub ends: BTreeMap<ClusterId, Hlc>,
-    /// What the sources have sent since the group's last loss. Beyond [`ENTRIES_MAX`] items, the
-    /// entries list more than is missing.
+    /// What the sources have sent since the group's last loss, ordered by its start. Beyond
+    /// [`ENTRIES_MAX`] items, the entries list more than is missing.
     pub received: Vec<Received>,
+    /// The holes that the group has only inherited, with entries (rule 14).
+    pub listed: Vec<SlotRange>,
 }
 
 impl SharedHoles {
@@ -84,11 +105,12 @@ impl SharedHoles {
             out.put_hlc(*end);
         }
         out.put_varint(self.received.len() as u64);
-        for Received { cluster, slots, end } in &self.received {
+        for Received { cluster, slots, after, end, history } in &self.received {
             out.put_cluster(*cluster);
             out.put_slots(*slots);
-            out.put_hlc(*end);
+            [after, end, history].into_iter().for_each(|time| out.put_hlc(*time));
         }
+        put_ranges(out, &self.listed);
     }
 
     pub fn decode(from: &mut Decoder<'_>) -> Result<SharedHoles, DecodeError> {
@@ -96,37 +118,51 @@ impl SharedHoles {
         for _ in 0..from.count(CLUSTERS_MAX, 9)? {
             shared.ends.insert(from.cluster()?, from.hlc()?);
         }
-        for _ in 0..from.count(ENTRIES_MAX, 13)? {
-            let (cluster, slots, end) = (from.cluster()?, from.slots()?, from.hlc()?);
-            shared.received.push(Received { cluster, slots, end });
+        for _ in 0..from.count(ENTRIES_MAX, 29)? {
+            let (cluster, slots) = (from.cluster()?, from.slots()?);
+            let (after, end, history) = (from.hlc()?, from.hlc()?, from.hlc()?);
+            shared.received.push(Received { cluster, slots, after, end, history });
         }
+        shared.listed = take_ranges(from)?;
         Ok(shared)
     }
 
+    /// Forgets what the group had, because it has lost rows again.
+    pub fn note_loss(&mut self) {
+        self.received.clear();
+        self.listed.clear();
+    }
+
     fn receive(&mut self, new: Received) {
-        if new.end > Hlc::ZERO && !self.received.iter().any(|it| it.includes(&new)) {
+        if new.after < new.end && !self.received.iter().any(|it| it.includes(&new)) {
             self.received.retain(|it| !new.includes(it));
             self.received.push(new);
+            self.received.sort_by_key(|it| it.after);
             self.received.truncate(ENTRIES_MAX);
         }
     }
 
+    /// Rule 13, for the entries in these holes.
+    pub(super) fn shorten(&self, row: &mut LostHistories, holes: &[SlotRange]) {
+        for it in &self.received {
+            for slots in intersection(holes, &[it.slots]) {
+                row.advance((it.cluster, slots), it.after..it.end, it.history);
+            }
+        }
+    }
+
     /// The writes to those slots that no source has sent.
-    pub(super) fn entries(&self) -> Vec<LostHistory> {
-        let mut all = Vec::new();
+    pub fn entries(&self) -> LostHistories {
+        let mut row = LostHistories::default();
         for (&cluster, &end) in &self.ends {
             let lost = |&slots| LostHistory { cluster, slots, gap: through(end) };
-            let mut left = LostHistories::default();
-            left.all.extend(self.slots.iter().map(lost));
-            for it in self.received.iter().filter(|it| it.cluster == cluster) {
-                match it.end >= end {
-                    true => drop(left.take(&[it.slots])),
-                    false => left.shorten(cluster, it.slots, it.end),
-                }
-            }
-            all.append(&mut left.all);
+            row.all.extend(self.slots.iter().map(lost));
         }
-        all
+        // A cold start that a watermark has jumped over gets an entry of its own.
+        for it in &self.received {
+            row.advance((it.cluster, it.slots), it.after..it.end, Hlc::ZERO);
+        }
+        row
     }
 
     /// The time up to which rule 12 keeps garbage for these entries.
@@ -136,7 +172,7 @@ impl SharedHoles {
 
     /// Adds the entries to the group's row.
     pub fn list(&self, view: &mut View<'_>, context: &GroupContext, now: Hlc) -> io::Result<()> {
-        let new = self.entries();
+        let new = self.entries().all;
         if new.is_empty() {
             return Ok(());
         }
@@ -176,7 +212,7 @@ pub(crate) fn note_refill(
     let Some(mut mark) = mark.filter(|_| moment.level.has(Feature::LostHistories)) else {
         return Ok(());
     };
-    let shared = &mut mark.shared;
+    let (ours, shared) = (mark.unlisted_holes(), &mut mark.shared);
     if LocalRow::read(view)?.rewinding {
         shared.received.retain(|it| !it.slots.intersects(&cut.slots));
     }
@@ -186,13 +222,14 @@ pub(crate) fn note_refill(
         all.filter(|it| it.slots.intersects(&context.slots)).for_each(|it| shared.receive(it));
     }
     let set = LiveSet::read(view)?.unwrap_or_default();
-    let fenced = super::holes::fenced(&set, HomeRow::read(view)?.as_ref(), cut);
-    let theirs = intersection(cut.holes.as_deref().unwrap_or_default(), &[cut.slots]);
-    let in_both = intersection(&intersection(&mark.holes, &[context.slots]), &theirs);
-    if !fenced.is_empty() && !in_both.is_empty() {
+    let (home, cursors) = (HomeRow::read(view)?, cursor::read_view(view)?);
+    let fenced = super::holes::fenced(context, (&set, home.as_ref()), &cursors, cut);
+    let theirs = intersection(&cut.unlisted_holes(), &[cut.slots]);
+    let in_both = intersection(&intersection(&ours, &[context.slots]), &theirs);
+    if let Some(fenced) = fenced.filter(|_| !in_both.is_empty()) {
         shared.slots = union(&shared.slots, &in_both);
         // The watermark of a cluster that is away does not advance, and could never pass `now`.
-        let heard = SourceWatermark::of(&cursor::read_view(view)?);
+        let heard = SourceWatermark::of(&cursors);
         let mut ends = latest(heard.iter().chain(&cut.heard));
         // A live third cluster sends its own writes, or its holes or its fence add it later.
         ends.retain(|cluster, _| fenced.contains(cluster) || !set.live.contains(cluster));
@@ -207,19 +244,6 @@ pub(crate) fn note_refill(
     Ok(())
 }
 
-/// Adds the entries during the refill, if a cluster has joined or returned. Snapshots omit their
-/// holes while a peer is below format level 5, and rule 6 ends with the last fence.
-pub(crate) fn follow_live_set(
-    view: &mut View<'_>,
-    context: &GroupContext,
-    now: Hlc,
-    (known, set): (&LiveSet, &LiveSet),
-) -> io::Result<()> {
-    let has_grown = !(&set.live - &set.fenced).is_subset(&(&known.live - &known.fenced));
-    let mark = Mark::read(view)?.filter(|_| has_grown);
-    mark.map_or(Ok(()), |mark| mark.shared.list(view, context, now))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -228,15 +252,18 @@ mod tests {
     use flotilla_topology::stamp::Stamp;
 
     #[test]
-    fn a_watermark_counts_only_up_to_the_first_entry_of_its_source() {
+    fn a_watermark_counts_only_outside_the_entries_of_its_source() {
         let (cluster, slots) = (ClusterId(2), SlotRange::ALL);
-        for (after, before, end) in [(50, 80, 50), (50, 95, 50), (92, 95, 90)] {
+        for (after, before, expected) in
+            [(50, 80, &[(0, 50), (79, 90)][..]), (50, 95, &[(0, 50)]), (92, 95, &[(0, 90)])]
+        {
             let closed = Stamp { hlc: Hlc(90), cluster };
             let mut cut = SyncSnapshotMeta { closed, ..snapshot(2, Hlc::ZERO) };
             let gap = Gap { after: Hlc(after), before: Hlc(before) };
             let all = vec![LostHistory { cluster, slots, gap }];
             LostHistories { all, ..LostHistories::default() }.add_to(&mut cut);
-            assert_eq!(Received::of_snapshot(&cut), [Received { cluster, slots, end: Hlc(end) }]);
+            let received = Received::of_snapshot(&cut);
+            assert_eq!(Vec::from_iter(received.iter().map(|it| (it.after.0, it.end.0))), expected);
         }
     }
 }
