@@ -37,7 +37,7 @@ TEST := cargo test $(CHECKED) --workspace --no-fail-fast
 END_TO_END = $(TEST) --test cluster -- --test-threads 256 $(TEST_ARGS)
 TEST_ROOTS := $(wildcard $(foreach crate,* node/* deploy/*,$(crate)/tests/*/main.rs $(crate)/tests/*.rs))
 # The unit tests of these crates run briefly, and would take minutes to optimise. .ci/quick does the same.
-UNOPTIMISED := flotilla-node flotilla-pd
+UNOPTIMISED := flotilla-group flotilla-node flotilla-pd
 # The dev-dependencies of `flotilla` select the features of the whole workspace.
 unoptimised_tests = cargo test $(CHECKED) -p $(1) -p flotilla --lib --config profile.dev.package.$(1).opt-level=0
 # With OpenRaft's validation of its own state: see Cargo.toml.
@@ -234,6 +234,7 @@ simulate: $(LAB_BUILD) ## runs SEEDS histories in the deterministic simulator
 	@$(LAB_BINARY) simulate --auto --seeds $(SEEDS) --first $(or $(SEED),1)
 
 calibrate: $(LAB_BUILD) ## injects one bug at a time, and counts the histories needed to find it
+	@$(LAB_BINARY) simulate --seeds 2000
 	@$(LAB_BINARY) simulate --calibrate --seeds $(SEEDS)
 	@$(LAB_BINARY) simulate --auto --calibrate --seeds $(SEEDS)
 

@@ -1,11 +1,13 @@
 use super::*;
 
-/// The default number of histories. Set `FLOTILLA_SIMULATE_SEEDS=100000` for a longer search.
+/// The histories in which an injected bug must show.
 const SEEDS: u64 = 2000;
+/// The histories without one. `make calibrate` runs more, and so does `FLOTILLA_SIMULATE_SEEDS=100000`.
+const PLAIN_SEEDS: u64 = 400;
 
 fn seeds() -> u64 {
     let seeds = std::env::var("FLOTILLA_SIMULATE_SEEDS").ok();
-    seeds.and_then(|seeds| seeds.parse().ok()).unwrap_or(SEEDS)
+    seeds.and_then(|seeds| seeds.parse().ok()).unwrap_or(PLAIN_SEEDS)
 }
 
 #[test]

@@ -201,6 +201,7 @@ fn recover_brings_back_a_home_that_died_during_the_return_of_its_predecessor() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_status_leads_two_wiped_regions_through_their_rejoins() {
     let _machine = busy();
     let demo = Demo::start(&THREE_REGIONS);

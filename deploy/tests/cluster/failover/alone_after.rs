@@ -44,6 +44,7 @@ fn await_alone(demo: &Demo) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn status_names_the_cap_and_the_option_that_protects_the_home_again() {
     let _machine = busy();
     let demo = capped("--wait-regions 1");

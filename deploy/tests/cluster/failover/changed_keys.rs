@@ -57,6 +57,7 @@ fn purge_log(demo: &Demo, region: &str, home: &mut Redis) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn only_an_operators_merge_reads_unchanged_keys() {
     const KEYS: usize = 5_000;
     let _machine = busy();

@@ -34,6 +34,7 @@ fn ends_with(demo: Demo, reads: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_removals_of_a_home_that_was_alone_are_saved_and_applied() {
     let _machine = light();
     let demo = Demo::start(&["--witness", "--rtt", "10ms", "--nodes", "1", "--partitions", "2"]);

@@ -72,6 +72,7 @@ fn a_home_without_a_majority_has_stopped_writes_until_the_named_voter_is_back() 
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_runbook_and_a_needless_fence_both_lead_to_the_remedy_that_works() {
     let runbooks = include_str!("../../../../docs/operate/alerts.md");
     assert!(runbooks.contains("region-down.md"));
@@ -106,6 +107,7 @@ fn the_runbook_and_a_needless_fence_both_lead_to_the_remedy_that_works() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn discovery_flags_a_standby_that_is_paused_or_fenced() {
     let _machine = light();
     let demo = Demo::start(&["--nodes", "1", "--partitions", "2"]);

@@ -73,6 +73,7 @@ fn cut_off_writes_are_applied_once_and_changed_keys_are_listed() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_data_set_is_validated_first_and_loads_across_an_interruption() {
     const KEYS: u64 = 20_000;
     const ELEMENTS: u64 = 40_000;

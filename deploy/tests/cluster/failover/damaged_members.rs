@@ -40,6 +40,7 @@ fn no_standby_takes_over_that_could_not_open_and_no_fence_drops_a_confirmed_writ
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_home_whose_disk_hangs_gives_way() {
     let _machine = busy();
     let (demo, dir) = (automatic(&["--witness"]), tempfile::tempdir().unwrap());

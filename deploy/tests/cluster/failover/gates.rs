@@ -189,6 +189,7 @@ fn try_in_two_regions(demo: &Demo, gate: Gate) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn clients_the_status_and_load_balancers_agree_on_each_gate_of_one_region() {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 1"));

@@ -115,6 +115,7 @@ fn the_newer_region_can_return_after_an_older_snapshot_was_forced() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_takeover_spares_the_namespaces_that_it_does_not_move() {
     let _machine = busy();
     let demo = Demo::start_colocated(&["--witness", "--nodes", "1"]);
@@ -194,6 +195,7 @@ fn databases_that_got_their_home_together_move_together() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_downtime_of_a_voter_does_not_count_as_lost_writes() {
     let _machine = busy();
     let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
@@ -292,6 +294,7 @@ fn all_regions_start_from_snapshots(flags: &[&str], regions: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_home_is_advised_if_its_snapshot_is_the_newer_one() {
     all_regions_start_from_snapshots(&["--witness"], &["west", "east"]);
 }

@@ -9,6 +9,7 @@ const TAKEOVER_MAX: Duration = Duration::from_secs(10);
 const IDLE_PERIOD: Duration = Duration::from_secs(30);
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_idle_home_parks_between_its_ticks_and_its_safe_time_stays_recent() {
     let _machine = light();
     let demo = Demo::start(&words("--partitions 2 --witness --rtt 10ms"));

@@ -53,6 +53,7 @@ fn recover_and_apply(demo: Demo, keys: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn writes_are_saved_although_their_origin_has_returned_empty() {
     let _machine = light();
     let (demo, keys) = lose_east_and_north();

@@ -52,6 +52,7 @@ fn assert_restored(redis: &mut Redis, stream: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_manual_brings_back_the_keys_and_consumer_groups_that_a_return_removed() {
     let _machine = light();
     let demo = Demo::start(&["--witness", "--rtt", "10ms", "--nodes", "1"]);

@@ -99,6 +99,7 @@ fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_rebuilt_standby_does_not_take_a_fenced_one_for_cut_off() {
     let _machine = light();
     let demo = regions("east,west,north");
@@ -121,6 +122,7 @@ fn a_rebuilt_standby_does_not_take_a_fenced_one_for_cut_off() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_failback_saves_what_a_restored_survivor_has_lost() {
     let _machine = light();
     let demo = regions("east,west");
@@ -180,6 +182,7 @@ fn a_restored_home_closes_and_its_writes_never_replace_what_it_lost() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_namespace_that_is_created_again_takes_neither_the_home_nor_its_keys() {
     let _machine = light();
     let demo = regions("east,west");
@@ -213,6 +216,7 @@ fn a_namespace_that_is_created_again_takes_neither_the_home_nor_its_keys() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_old_home_keeps_every_key_when_the_new_one_dies_during_the_failback() {
     let _machine = light();
     let demo = regions("east,west");
@@ -271,6 +275,7 @@ fn a_region_in_its_first_full_sync_is_not_promoted() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_abort_reopens_the_old_home_without_the_bystander_and_tokens_cross_a_third_region() {
     let _machine = light();
     let demo = regions("east,west,north");
@@ -334,6 +339,7 @@ fn a_token_holds_for_a_write_that_a_survivor_relayed_before_the_local_fence() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_moved_key_survives_a_failover_of_all_databases() {
     let _machine = light();
     let demo = Demo::start_colocated(&["--nodes", "1", "--rtt", "10ms"]);

@@ -89,6 +89,7 @@ fn overlaps(demo: &Demo, address: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn pipelined_transactions_and_scripts_share_the_wait_at_every_node() {
     let _machine = busy();
     let rtt = format!("{}ms", ROUND_TRIP.as_millis());

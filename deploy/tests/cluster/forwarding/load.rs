@@ -6,6 +6,7 @@ use crate::redis::frameworks::Program;
 use std::time::{Duration, Instant};
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_write_behind_a_batch_job_waits_unapplied_and_counts_once_for_redis_py() {
     let _machine = alone();
     let demo = Demo::start(&words("--nodes 1 --partitions 2 --rtt 20ms"));
@@ -73,6 +74,7 @@ fn a_write_to_a_busy_home_is_answered_before_redis_py_resends_it() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_writes_of_many_connections_share_frames_and_each_gets_its_own_reply() {
     let _machine = busy();
     let demo = Demo::start(&words("--nodes 2 --partitions 4 --rtt 40ms"));

@@ -57,6 +57,7 @@ fn read_stored(west: &mut Connection) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_wiped_region_misses_no_key_grants_no_lock_and_reads_at_the_home_while_it_loads() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 2 --rtt 10ms"));
@@ -130,6 +131,7 @@ fn a_pipeline_that_began_before_the_node_had_a_map_writes_nothing() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_database_without_a_home_is_named_in_the_status_or_refused() {
     let _machine = light();
     let demo = Demo::start_colocated(&words("--nodes 1 --rtt 10ms"));

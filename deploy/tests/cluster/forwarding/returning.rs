@@ -53,6 +53,7 @@ fn heal_and_serve(demo: &Demo, programs: &[Program], value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn default_clients_are_served_soon_after_a_cut_and_after_a_wipe() {
     let _machine = alone();
     let line = format!("--witness --nodes 2 --partitions 2 --rtt 20ms {OPTIONS}");
@@ -177,6 +178,7 @@ fn every_node_reads_a_write_that_its_region_has_not_received() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_restored_standby_reads_at_the_home_and_a_new_node_learns_of_its_writes() {
     let _machine = busy();
     let demo = Demo::start_colocated(&words(&format!("--nodes 3 --rtt 10ms {OPTIONS}")));

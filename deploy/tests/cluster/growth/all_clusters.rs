@@ -97,6 +97,7 @@ fn kill_home_at(state: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_frozen_standby_takes_over_from_a_killed_home_and_the_split_finishes() {
     let _machine = busy();
     kill_home_at("east:frozen");
@@ -383,6 +384,7 @@ fn requests_that_fail_without_colocation_stop_the_first_swap() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn databases_that_share_a_manual_home_are_named_and_can_move_with_default() {
     let _machine = busy();
     let demo = Demo::start_colocated(&words("--nodes 1 --rtt 10ms"));

@@ -11,6 +11,7 @@ const ONE_NODE: &str = "--datacenters east --nodes 1 --partitions 1";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_loss_of_pd_stops_writes_only_after_the_freeze_and_then_before_a_client_resends() {
     let _machine = light();
     let demo = Demo::start(&words(ONE_NODE));
@@ -64,6 +65,7 @@ fn only_the_subscribers_from_before_a_swap_are_disconnected() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_plan_names_a_hot_tag_and_the_size_limit_holds_through_the_split() {
     let _machine = light();
     let demo = Demo::start(&words(ONE_NODE));

@@ -77,6 +77,7 @@ fn a_wiped_region_creates_its_databases_like_those_of_its_peer() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_rejoin_creates_an_unused_copy_again() {
     let _machine = busy();
     let demo = split_regions("");
@@ -103,6 +104,7 @@ fn a_rejoin_creates_an_unused_copy_again() {
 
 /// A delete leaves no key, and must still reach the peer.
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_rejoin_keeps_a_copy_that_has_taken_writes_and_names_the_split() {
     let _machine = busy();
     let demo = split_regions("");
@@ -183,6 +185,7 @@ fn create_jobs(demo: &Demo, home: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_copy_that_recover_creates_answers_loading_until_it_is_whole() {
     let _machine = busy();
     let demo = Demo::start_colocated(&words(TWO_REGIONS));
@@ -200,6 +203,7 @@ fn a_copy_that_recover_creates_answers_loading_until_it_is_whole() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_copy_that_an_operator_creates_is_like_its_peer() {
     let _machine = busy();
     let demo = Demo::start_colocated(&words(TWO_REGIONS));
@@ -253,6 +257,7 @@ fn an_automatic_return_creates_and_replaces_copies() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_rebuild_warns_of_fewer_partitions_and_can_take_those_of_the_backup() {
     let _machine = busy();
     let dir = tempfile::tempdir().unwrap();

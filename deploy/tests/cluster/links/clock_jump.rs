@@ -18,6 +18,7 @@ pub fn set_clocks(demo: &Demo, region: &str, ms: i64) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_strict_home_takes_writes_soon_after_the_clocks_of_its_standby_are_corrected() {
     let _machine = alone();
     let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);

@@ -135,6 +135,7 @@ fn recover(demo: &Demo) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_fenced_standby_brings_back_no_expiry() {
     let (_machine, regions) = (light(), ["east", "west"]);
     removed_expiries_stay_removed(with_home_in_east(&regions), &regions, recover);

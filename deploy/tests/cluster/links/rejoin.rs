@@ -237,6 +237,7 @@ fn a_large_value_crosses_a_thin_link_by_log_and_by_full_sync() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_forced_rejoin_that_stopped_after_its_raise_is_finished_without_force() {
     use flotilla_net::{pd_client::PdClient, tls::Tls};
     use flotilla_topology::api::{LinkOp, PdRequest};

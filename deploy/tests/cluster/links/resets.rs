@@ -108,6 +108,7 @@ fn a_limiter_keeps_its_expiry(demo: &Demo, east: &mut Redis, west: &mut Redis) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn surviving_writes_keep_their_expiry_through_a_backup_a_rejoin_and_a_failback() {
     let _machine = light();
     let (demo, dir) = (Demo::start(&SMALL), tempfile::tempdir().unwrap());

@@ -74,6 +74,7 @@ fn write((mut old, cluster): (Old, &str), rounds: Rounds) -> u64 {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn two_clusters_with_data_are_kept_in_step_from_now_on() {
     let _machine = light();
     let demo = Demo::start(&["--rtt", "20ms"]);

@@ -3,6 +3,7 @@
 use crate::harness::{Demo, busy, ensure, eventually, fill, words};
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_lost_peer_that_fills_the_shared_memory_is_detached_and_the_other_goes_on() {
     let _machine = busy();
     let layout = "--datacenters a,b,c --nodes 1 --partitions 16 --rtt 2ms --set-syncer memory=4MiB";

@@ -27,6 +27,7 @@ fn write_all(redis: &mut Redis, value: &str) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn parked_synced_groups_ship_writes_and_survive_their_syncer_and_their_leader() {
     let _machine = light();
     let demo = Demo::start(&["--partitions", "3"]);

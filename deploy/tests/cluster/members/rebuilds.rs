@@ -390,11 +390,13 @@ fn fill_an_empty_region(scale: Scale) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_wiped_replica_needs_one_snapshot_under_writes_beyond_the_budget() {
     rebuild_a_wiped_replica(Scale::SMALL);
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_empty_region_needs_one_full_sync_under_writes_beyond_the_budget() {
     fill_an_empty_region(Scale::SMALL);
 }
@@ -458,6 +460,7 @@ fn a_region_that_stalls_during_its_full_sync_loses_its_hold_on_the_log() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_receiver_that_is_killed_during_an_install_gets_all_data() {
     let (_machine, scale) = (light(), Scale { data_bytes: 24 * MIB });
     let demo = start_rebuild(scale);

@@ -92,6 +92,7 @@ fn remove_in_every_way(redis: &mut Redis, count: usize) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn every_way_of_removing_data_frees_its_space() {
     const COUNT: usize = 1000;
     let _machine = busy();

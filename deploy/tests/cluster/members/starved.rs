@@ -102,6 +102,7 @@ fn settles_after_a_restart(demo: Demo) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_default_demo_settles_on_a_third_of_a_core() {
     let _machine = alone();
     settles_after_a_restart(Demo::start_colocated(&[]));

@@ -61,6 +61,7 @@ fn a_scrub_continues_where_a_crash_interrupted_it() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_audit_continues_where_a_crash_interrupted_it() {
     let _machine = light();
     // At this distance, a pass compares at most 2048 slots a second, and saves each such step.

@@ -9,6 +9,7 @@ fn select(demo: &Demo, cluster: &str, node: usize, namespace: &str) -> Redis {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_demo_replicates_colocated_databases_and_their_flushes() {
     let _machine = light();
     let demo = Demo::start_colocated(&["--rtt", "10ms"]);

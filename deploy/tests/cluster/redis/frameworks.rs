@@ -97,6 +97,7 @@ fn two_nodes(demo: &Demo) -> [String; 2] {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn frameworks_run_their_jobs_on_a_standalone_node_and_in_the_demo() {
     let _machine = busy();
     let temp = tempfile::tempdir().unwrap();

@@ -193,6 +193,7 @@ fn queries_equal_a_scan(redis: &mut Redis) -> usize {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn clients_search_and_every_query_equals_a_scan_in_two_regions_after_a_leader_change() {
     let _machine = light();
     let demo = Demo::start(&["--rtt", "5ms", "--local-definitions"]);

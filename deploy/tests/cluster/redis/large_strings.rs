@@ -83,6 +83,7 @@ fn compare_costs(place: &str, redis: &mut Redis) -> [(&'static str, Vec<u8>); 3]
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
     let _machine = alone();
     let temp = tempfile::tempdir().unwrap();
@@ -114,6 +115,7 @@ fn a_standalone_node_changes_a_large_string_at_the_cost_of_a_small_one() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn linked_clusters_change_a_large_string_cheaply_and_keep_one_writers_value() {
     let _machine = busy();
     let demo = Demo::start_colocated(&["--rtt", "5ms"]);

@@ -161,6 +161,7 @@ fn a_restore_keeps_the_limit_and_ignores_it_but_an_import_stops_until_it_is_lift
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_namespace_at_its_limit_causes_no_failover_and_its_regions_converge() {
     let _machine = light();
     let demo = Demo::start(&["--witness", "--rtt", "10ms", "--nodes", "1", "--partitions", "1"]);

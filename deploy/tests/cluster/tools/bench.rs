@@ -35,6 +35,7 @@ fn median(section: &Json, id: &str, column: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_restart_of_a_syncer_makes_few_maps_whatever_the_number_of_groups() {
     let _machine = alone();
     for groups in ["300", "1200"] {

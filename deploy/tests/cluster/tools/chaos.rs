@@ -4,6 +4,7 @@ use crate::harness::{Process, alone, binary, busy, eventually, flotilla, output_
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn promises_hold_while_each_process_dies_and_the_wan_is_cut() {
     let _machine = busy();
     let mut args = vec!["chaos", "--scenario", "each", "--seed", "1", "--load", "100"];
@@ -139,6 +140,7 @@ fn what_was_acknowledged_is_there_after_the_power_of_all_nodes_was_cut() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_cluster_joins_under_load_though_syncers_die() {
     let _machine = busy();
     // The scenario sees the full sync through heartbeats, so it must last several seconds.
@@ -165,6 +167,7 @@ fn another_syncer_takes_over_and_the_time_is_reported() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn other_nodes_lead_the_groups_of_one_that_is_killed_and_the_silence_is_told() {
     // Allows for a shared machine. `make failover` checks the target of 1.5 s.
     const OUTAGE_MS_MAX: f64 = 6000.0;

@@ -34,16 +34,19 @@ fn the_dashboard_follows_a_cut_a_catch_up_and_the_loss_of_a_region() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_dashboard_has_five_addressable_views_that_stay_legible_with_eight_regions() {
     browse("views.js", &["--nodes", "1", "--partitions", "1"]);
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_dashboard_names_each_crisis_and_its_one_remedy() {
     browse_demo("crises.js", || Demo::start_colocated(&["--nodes", "1"]));
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_dashboard_shows_the_lease_the_voters_and_whether_a_failover_could_happen() {
     browse_demo("automatic.js", || {
         Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"])

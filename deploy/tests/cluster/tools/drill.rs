@@ -28,6 +28,7 @@ fn the_writes_of_a_wiped_standby_never_reach_the_home() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_old_home_keeps_its_copy_if_the_new_home_dies_during_the_failback() {
     assert_passes("2");
 }

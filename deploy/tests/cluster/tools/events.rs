@@ -95,6 +95,7 @@ fn walk_the_calls_to_pd(demo: &Demo) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn every_administrative_call_leaves_a_lasting_record_of_its_caller() {
     let _machine = busy();
     let demo = Demo::start_colocated(&["--nodes", "1", "--witness"]);

@@ -162,6 +162,7 @@ fn metrics_pass_promtool_and_answer_every_query_of_the_grafana_dashboard() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn status_names_the_cause_of_failing_forwarded_writes_and_a_switchover_ends_them() {
     const PROBLEM: &str = "forwarded writes to namespace `default` keep failing";
     let _machine = busy();

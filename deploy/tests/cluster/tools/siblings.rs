@@ -9,6 +9,7 @@ fn start(args: &str) -> Demo {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn lists_take_a_cluster_and_changes_take_all_clusters_and_numbers() {
     let _machine = light();
     let demo = start("--nodes 1");
@@ -105,6 +106,7 @@ fn a_dry_run_says_so_first() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn one_command_gives_all_databases_three_replicas() {
     let _machine = light();
     let demo = start("--datacenters east --nodes 1");

@@ -162,6 +162,7 @@ fn a_standalone_node_serves_once_it_is_ready() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn leaders_move_to_the_datacenter_that_both_others_reach() {
     let _machine = light();
     let demo =

@@ -56,6 +56,7 @@ fn a_hot_key_is_named_with_its_client_and_also_at_the_home() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_long_script_is_named_with_its_client_and_explains_the_writes_behind_it() {
     let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "1"]);
@@ -101,6 +102,7 @@ fn a_long_script_is_named_with_its_client_and_explains_the_writes_behind_it() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_status_names_a_starved_node_in_a_note_that_passes() {
     let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "3"]);

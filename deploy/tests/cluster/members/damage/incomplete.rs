@@ -139,6 +139,7 @@ fn a_repaired_standby_wins_no_takeover_and_refills_itself() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_home_that_was_created_again_gives_way_to_the_last_whole_copy() {
     let _machine = busy();
     let demo = filled(Some(STRICT));
@@ -164,6 +165,7 @@ fn a_home_that_was_created_again_gives_way_to_the_last_whole_copy() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn the_crisis_names_a_damaged_node_and_its_repair() {
     let _machine = light();
     let demo = filled(Some(WAITING));
@@ -507,6 +509,7 @@ fn east_fails_back_with_the_last_copy(demo: Demo) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_fenced_region_brings_back_the_keys_that_both_others_have_lost() {
     let _machine = light();
     let (demo, after) = filled_by_three_and_fenced();
@@ -557,6 +560,7 @@ fn a_failback_saves_the_keys_that_both_others_have_lost() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_failback_saves_the_writes_that_no_peer_could_refill() {
     let _machine = light();
     let (demo, _west) = refilled_by_a_lagging_peer(Some(&[]));

@@ -222,6 +222,7 @@ fn the_views_equal_a_node_after_exporters_are_killed_under_load() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn duckdb_reads_short_lines_in_little_memory_and_long_lines_too() {
     let _machine = light();
     let node = Node::ready();

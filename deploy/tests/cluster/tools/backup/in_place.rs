@@ -138,6 +138,7 @@ fn undo_a_flush(keys: usize) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_flush_is_undone_in_both_regions_and_later_writes_survive() {
     undo_a_flush(500);
 }

@@ -14,6 +14,7 @@ fn fill(redis: &mut Redis, thousands: std::ops::Range<u32>) {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn groups_are_restored_side_by_side_and_resume_after_a_kill_in_other_waves() {
     let _machine = busy();
     let demo = Demo::start(&["--datacenters", "east", "--partitions", "8"]);
@@ -32,6 +33,7 @@ fn groups_are_restored_side_by_side_and_resume_after_a_kill_in_other_waves() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_archive_is_restored_in_waves_across_a_split_and_checked_before_the_first() {
     let _machine = busy();
     let demo = Demo::start(&words("--datacenters east --nodes 1 --partitions 4"));

@@ -161,6 +161,7 @@ fn a_cluster_that_is_deployed_again_does_not_continue_the_old_archive() {
 }
 
 #[test]
+#[ignore = "slow: run by make test-extra"]
 fn an_unfinished_restore_is_left_out_and_the_other_namespaces_are_copied() {
     let _machine = light();
     let node = Node::ready();
