@@ -185,10 +185,12 @@ fn a_watched_lock_is_read_by_the_clock_of_the_home() {
 fn a_watched_key_that_has_expired_only_at_the_home_is_gone() {
     let _machine = light();
     let demo = Demo::start(&words("--nodes 1 --partitions 1 --rtt 10ms"));
+    // First, because a clock that is ahead parks the link now and then, which refuses a new home.
+    assign_home(&demo);
     demo.ctl(&["kill", "east"]);
     set_clocks(&demo, "east", 2_000);
     demo.ctl(&["restart", "east"]);
-    assign_home(&demo);
+    ["east", "west"].iter().for_each(|region| await_writes(&demo, region));
     let (mut east, mut west) = (demo.redis("east", 0), connect(&demo, "west"));
     let watched = eventually("west still has the key after the watched read", || {
         assert_eq!(west.call("UNWATCH"), "OK");
