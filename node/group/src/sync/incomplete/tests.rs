@@ -671,6 +671,12 @@ fn stored_after_collection(solo: &mut Solo) -> Vec<&'static str> {
     cut.closed = sample::stamp(now, 3);
     cut.vector[0].1 = sample::stamp(now, 1);
     cut.vector[1].1 = sample::stamp(now, 2);
+    // The group has refilled cluster 3, which lacks the same writes.
+    let mut overlay = Overlay::new();
+    let view = View::new(&solo.rows, &mut overlay);
+    if !LiveSet::read(&view).unwrap().unwrap().fenced.is_empty() {
+        LostHistories::read(&view).unwrap().add_to(&mut cut);
+    }
     full_sync(solo, cut, |_| ());
     solo.collect();
     ["deleted", "expired", "later"].into_iter().filter(|key| is_stored(solo, key)).collect()
@@ -1444,14 +1450,45 @@ fn an_entry_from_the_hole_of_a_source_begins_at_the_groups_own_watermark() {
 }
 
 #[test]
-fn a_group_takes_over_the_entries_of_inherited_holes_from_a_source_that_knows_no_home_yet() {
-    let mut solo = having([1000, 1500]);
-    solo.assign(1, 3);
-    solo.set_peers(2, &[3], &[2]);
-    let mut cut = skipping(holed_too(), gap(1200, 1501));
-    cut.add_slots(IntervalList::ListedHoles, HOLE);
-    full_sync(&mut solo, cut, |_| ());
-    assert_eq!(skips(&solo, [1100, 1300]), [false, true]);
+fn a_source_that_knows_no_home_yet_passes_on_all_entries_but_the_cold_starts_of_both() {
+    for (writer, is_inherited, is_skipped) in [(2, false, true), (3, true, true), (3, false, false)]
+    {
+        let mut solo = having([1000, 1000]);
+        solo.assign(1, 3);
+        solo.set_peers(2, &[3], &[2]);
+        let mut cut = listing(between_peers(3, 1500), writer, &[gap(1200, 1501)]);
+        if is_inherited {
+            cut.holes = Some(vec![HOLE]);
+            cut.add_slots(IntervalList::ListedHoles, HOLE);
+        }
+        full_sync(&mut solo, cut, |_| ());
+        let skipped = [1100, 1300].map(|ms| skips_by_writer(&solo, ms)[usize::from(writer - 1)]);
+        assert_eq!(skipped, [false, is_skipped], "{writer} {is_inherited}");
+    }
+}
+
+#[test]
+fn an_entry_from_the_hole_of_a_source_is_not_widened_by_a_cluster_that_is_partly_back() {
+    let mut solo = having([1500, 2000]);
+    let mut back = SyncSnapshotMeta { slots: SlotRange::partition(1, 2), ..of_writer(1900, 1800) };
+    back.origin.incarnation.0 += 1;
+    full_sync(&mut solo, back, |_| ());
+    solo.set_peers(2, &[2, 3], &[4]);
+    full_sync(&mut solo, skipping(holed_too(), gap(1200, 1400)), |_| ());
+    assert_eq!(skips(&solo, [1000, 1300]), [false, true]);
+}
+
+#[test]
+fn a_whole_group_takes_over_no_entry_that_ends_with_its_own_watermark() {
+    for (heard_ms, is_skipped) in [(1500, false), (1400, true)] {
+        let mut solo = having([1200, 1500]);
+        ship(&mut solo, of_writer(heard_ms, 100), &written_by_2());
+        solo.set_peers(2, &[3], &[2]);
+        let before = Hlc(sample::stamp(1500, 2).hlc.0 + 1);
+        let lost = Gap { after: Hlc::from_ms(1200), before };
+        full_sync(&mut solo, skipping(after_fence(1500, 100), lost), |_| ());
+        assert_eq!(skips(&solo, [1300, 1500]), [false, is_skipped], "{heard_ms}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::sync::receipts::history_at;
 use flotilla_model::view::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
-use flotilla_topology::stamp::{Hlc, Stamp};
+use flotilla_topology::stamp::Hlc;
 use std::io;
 
 /// Whether a source with this history id has run without a break since `time`. Zero is no id.
@@ -95,7 +95,7 @@ impl Holder<'_> {
                     && earlier.closed.hlc >= lost.gap.after
             };
             it.origin.cluster == lost.cluster
-                && it.closed.hlc >= lost.gap.before
+                && after(it.closed.hlc) >= lost.gap.before
                 && is_unbroken(*history, lost.gap.after)
                 && !known.iter().any(is_earlier)
         });
@@ -142,9 +142,8 @@ impl LostHistories {
                     cut.histories.iter().find(|(of, _)| *of == (it.origin, it.group))?;
                 Some((*it, *history))
             });
-            // The source has its own writes, also the last one, or its rewind has saved them.
+            // The source has its own writes, or its rewind has saved them.
             let &SyncSnapshotMeta { origin, group, slots, closed, .. } = cut;
-            let closed = Stamp { hlc: after(closed.hlc), ..closed };
             let own = cut.vector.iter().find(|(of, _)| *of == origin.cluster);
             let own = own.map(|(_, id)| (SourceWatermark { origin, group, slots, closed }, id.hlc));
             let holes = cut.unlisted_holes();

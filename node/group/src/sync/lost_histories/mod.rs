@@ -327,20 +327,30 @@ impl LostHistories {
     /// Rule 2: the entries of the snapshot that the group takes over.
     fn adopted(&self, context: &GroupContext, merged: Merged<'_>) -> Vec<LostHistory> {
         let Merged { cut, cursors, .. } = merged;
-        let mut slots = vec![context.slots];
-        if cut.home.is_some() != self.has_home {
-            slots = intersection(&slots, &cut.slots_of(IntervalList::ListedHoles));
-        }
         let mut theirs = LostHistories { all: Self::of_snapshot(cut), ..LostHistories::default() };
-        theirs.all = theirs.take(&slots);
+        theirs.all = theirs.take(&[context.slots]);
+        if cut.home.is_some() != self.has_home {
+            // The first home voids the cold starts of both copies.
+            let listed = theirs.take(&cut.slots_of(IntervalList::ListedHoles));
+            theirs
+                .all
+                .retain(|it| ![context.origin.cluster, cut.origin.cluster].contains(&it.cluster));
+            theirs.all.extend(listed);
+        }
         // In its holes the source may also lack the writes before an entry.
-        for mut lost in theirs.take(&cut.unlisted_holes()) {
-            if lost.cluster != context.origin.cluster {
-                let heard = cursor::version_vector(cursors, lost.slots);
-                let heard = heard.iter().find(|(cluster, _)| *cluster == lost.cluster);
-                lost.gap.after = heard.map_or(Hlc::ZERO, |(_, had)| had.hlc).min(lost.gap.after);
+        let mut heard = SourceWatermark::of(cursors);
+        heard.sort_by_key(|it| std::cmp::Reverse(it.closed));
+        for lost in theirs.take(&cut.unlisted_holes()) {
+            let heard = heard.iter().filter(|it| it.origin.cluster == lost.cluster);
+            let is_own = lost.cluster == context.origin.cluster;
+            let unheard = (lost.slots, if is_own { lost.gap.after } else { Hlc::ZERO });
+            let mut left = vec![lost.slots];
+            for (slots, had) in heard.map(|it| (it.slots, it.closed.hlc)).chain([unheard]) {
+                let gap = Gap { after: had.min(lost.gap.after), ..lost.gap };
+                let parts = intersection(&left, &[slots]).into_iter();
+                theirs.all.extend(parts.map(|slots| LostHistory { slots, gap, ..lost }));
+                cursor::take_slots(&mut left, slots);
             }
-            theirs.all.push(lost);
         }
         theirs.all
     }
