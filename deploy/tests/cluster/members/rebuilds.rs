@@ -460,7 +460,6 @@ fn a_region_that_stalls_during_its_full_sync_loses_its_hold_on_the_log() {
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
 fn a_receiver_that_is_killed_during_an_install_gets_all_data() {
     let (_machine, scale) = (light(), Scale { data_bytes: 24 * MIB });
     let demo = start_rebuild(scale);
