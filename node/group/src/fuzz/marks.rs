@@ -8,6 +8,7 @@ use crate::messages::sync::Answer;
 use crate::messages::token::{Token, WriteMark};
 use crate::sync::home::Statement;
 use crate::sync::home::peer_nodes::{ClientNode, PeerReport};
+use crate::sync::lost_histories::unfilled::Unfilled;
 use crate::sync::lost_histories::{LostHistories, LostHistory};
 use crate::sync::receipts::{EndedHistory, Receipts};
 use crate::sync::rollback_detection::Gap;
@@ -41,11 +42,15 @@ pub(super) fn targets() -> Vec<Target> {
     let rows = vec![Receipts { ended: vec![ended; 2], ahead: [(origin, Hlc(9))].into() }];
     let gap = Gap { after: Hlc(8), before: Hlc(12) };
     let lost = LostHistory { cluster: origin.cluster, slots: SlotRange::ALL, gap };
-    let lost = Vec::from([None, Some(Hlc(21))].map(|garbage_kept_until| LostHistories {
-        all: vec![lost; 2],
-        merged_at: Hlc(20),
-        has_home: true,
-        garbage_kept_until,
+    let lost = Vec::from([None, Some(Hlc(21))].map(|garbage_kept_until| {
+        LostHistories {
+            all: vec![lost; 2],
+            merged_at: Hlc(20),
+            has_home: true,
+            garbage_kept_until,
+            unfilled: garbage_kept_until
+                .map_or(Unfilled::default(), |since| Unfilled { since, entries: vec![lost] }),
+        }
     }));
     let marks = vec![MarkRequest { group }];
     let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];

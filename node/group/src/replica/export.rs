@@ -132,9 +132,7 @@ impl SyncSnapshots {
         }
         let mut state =
             snapshot_meta(&group.context, &meta, &rows).map_err(|error| unreadable(&error))?;
-        let policy = group.policy.get();
-        list_hidden_holes(&mut state, &rows, &policy, peer).map_err(|error| unreadable(&error))?;
-        fit_to_reader(&mut state, &policy, peer)?;
+        fit_to_reader(&mut state, &rows, &group.policy.get(), peer)?;
         if !keep {
             return Ok(SourceAnswer::Cut { cut: 0, state });
         }
@@ -225,30 +223,20 @@ fn basis_at(
     Basis::read(&group.context, meta, rows, stored_bytes).map_err(|error| unreadable(&error))
 }
 
-fn reads_holes(policy: &Policy, peer: ClusterId) -> bool {
-    peer != ClusterId(0) && policy.allows(Feature::IncompleteCopies)
-}
-
-/// Adds the entries that wait for the end of a refill, if `peer` will not see the holes.
-pub(crate) fn list_hidden_holes(
+/// Removes from a snapshot of `rows` what `peer` may be too old to read. Peer 0 is a tool.
+pub(crate) fn fit_to_reader(
     state: &mut SyncSnapshotMeta,
     rows: &dyn Rows,
     policy: &Policy,
     peer: ClusterId,
-) -> io::Result<()> {
-    let mark = incomplete::Mark::read(&View::new(rows, &mut Overlay::new()))?;
-    if let Some(mark) = mark.filter(|_| !reads_holes(policy, peer)) {
+) -> Result<(), SourceRefusal> {
+    let reads_holes = peer != ClusterId(0) && policy.allows(Feature::IncompleteCopies);
+    if !reads_holes {
+        // In place of the holes, the reader gets the entries that wait for the end of the refill.
+        let mark = incomplete::Mark::read(&View::new(rows, &mut Overlay::new()));
+        let mark = mark.map_err(|error| unreadable(&error))?.unwrap_or_default();
         mark.shared.entries().add_to(state);
     }
-    Ok(())
-}
-
-/// Removes from a snapshot what `peer` may be too old to read. Peer 0 is a tool.
-fn fit_to_reader(
-    state: &mut SyncSnapshotMeta,
-    policy: &Policy,
-    peer: ClusterId,
-) -> Result<(), SourceRefusal> {
     if !policy.allows(Feature::LostState) {
         state.histories.clear();
     } else if peer == ClusterId(0) {
@@ -256,7 +244,7 @@ fn fit_to_reader(
         let has_home = state.home.is_some();
         state.histories.retain(|((origin, _), _)| has_home && origin.incarnation == LOST);
     }
-    if !reads_holes(policy, peer) {
+    if !reads_holes {
         // An earlier release cannot read the holes, and would rewind to this snapshot.
         let would_rewind = state.home.iter().any(|row| row.cut_off.contains_key(&peer));
         let has_holes = state.holes.take().is_some();
@@ -416,6 +404,7 @@ mod tests {
     use super::*;
     use crate::sync::full::import_request::IntervalList;
     use crate::sync::incomplete::tests::snapshot;
+    use crate::testing::Solo;
     use flotilla_topology::policy::FormatLevel;
     use flotilla_topology::slot::SlotRange;
     use flotilla_topology::stamp::Hlc;
@@ -427,7 +416,7 @@ mod tests {
             policy.shipped_level = level;
             let mut cut = snapshot(2, Hlc::ZERO);
             cut.holes = Some(vec![SlotRange::ALL]);
-            fit_to_reader(&mut cut, &policy, ClusterId(3)).unwrap();
+            fit_to_reader(&mut cut, &Solo::new(true).rows, &policy, ClusterId(3)).unwrap();
             assert_eq!(cut.intervals(IntervalList::UnlistedLoss).len(), marks);
             assert_eq!(cut.holes.is_some(), marks == 0);
         }

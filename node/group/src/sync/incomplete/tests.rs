@@ -3,7 +3,7 @@ use super::*;
 use crate::fuzz::sample;
 use crate::leader::Work;
 use crate::messages::sync::Answer;
-use crate::replica::export::{list_hidden_holes, snapshot_meta};
+use crate::replica::export::{fit_to_reader, snapshot_meta};
 use crate::sync::full::changes::Basis;
 use crate::sync::full::import_request::{
     ImportResult, IntervalList, SourceWatermark, StateRequest, StateStep,
@@ -960,8 +960,9 @@ fn a_reader_that_cannot_see_shared_holes_gets_their_entries() {
     let (six, four) = (FormatLevel::CURRENT, FormatLevel::FOUR);
     for (peer, level, is_skipped) in [(2, six, false), (2, four, true), (0, six, true)] {
         let (mut cut, mut policy) = (snapshot(1, WRITTEN), solo.leader.policy);
+        cut.home = Some(Box::new(HomeRow::new(statement(1), HOME.incarnation)));
         policy.shipped_level = level;
-        list_hidden_holes(&mut cut, &solo.rows, &policy, ClusterId(peer)).unwrap();
+        fit_to_reader(&mut cut, &solo.rows, &policy, ClusterId(peer)).unwrap();
         assert_eq!(cut.skips(HOLE.first, sample::stamp(1000, 3)), is_skipped, "{peer}");
     }
 }
@@ -974,6 +975,16 @@ fn a_lagging_group_does_not_vouch_for_the_holes_of_its_source_while_a_cluster_re
     let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(2, 1500) };
     full_sync(&mut solo, holed, |_| ());
     assert_eq!(skips(&solo, [1200, 1201, 2000]), [false, true, true]);
+}
+
+#[test]
+fn a_returning_cluster_without_the_namespace_makes_the_group_list_nothing() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[2, 3], &[5]);
+    solo.set_peers(3, &[2, 3, 5], &[]);
+    let holed = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..between_peers(2, 1500) };
+    full_sync(&mut solo, holed, |_| ());
+    assert_eq!(skips(&solo, [1201, 2000]), [false; 2]);
 }
 
 /// The same snapshot with entries for the writes of this cluster.
@@ -1003,16 +1014,139 @@ fn shared_holes_list_a_gap_of_the_other_source_that_the_lost_rows_had_shortened(
     }
 }
 
+/// The same snapshot, whose cluster reports the writes of all others up to this time.
+fn reporting(mut cut: SyncSnapshotMeta, ms: u64) -> SyncSnapshotMeta {
+    let others = (1..=4).filter(|it| ClusterId(*it) != cut.origin.cluster);
+    cut.vector = others.map(|it| (ClusterId(it), sample::stamp(ms, it))).collect();
+    cut
+}
+
+/// A group that has lost [`HOLE`], after cluster 4 had reported all writes up to 1,500 ms.
+fn holed_after_a_report(fenced: &[u8]) -> Solo {
+    let mut solo = having([1500, 1500]);
+    solo.set_peers(2, &[2, 3, 4], &[]);
+    full_sync(&mut solo, reporting(snapshot(4, WRITTEN), 1500), |_| ());
+    solo.set_peers(3, &[2, 3, 4][..3 - fenced.len()], fenced);
+    lose(&mut solo, &[HOLE]);
+    solo
+}
+
+/// Lets cluster 4 return, and all peers report a watermark from after the refill.
+fn end_fence(solo: &mut Solo) {
+    solo.set_peers(9, &[2, 3, 4], &[]);
+    let mut returned = snapshot(4, WRITTEN);
+    returned.origin.incarnation.0 += 1;
+    for cut in [returned, between_peers(2, 1500), between_peers(3, 1500)] {
+        full_sync(solo, reporting(later(cut), 9000), |_| ());
+    }
+}
+
 #[test]
-fn shared_holes_list_a_gap_of_the_other_source_in_the_groups_own_writes() {
-    let mut solo = holed_among(&[2, 3]);
-    let whole = listing(whole_until(9000), 1, &[gap(900, 1100)]);
-    [holed_too(), whole].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+fn a_refill_lists_only_the_gap_of_its_source_although_the_fenced_cluster_had_passed_it() {
+    for (writer, is_shared) in [(1, true), (2, true), (3, true), (1, false)] {
+        let mut solo = holed_after_a_report(&[4]);
+        let whole = listing(whole_until(9000), writer, &[gap(900, 1100)]);
+        let other = match is_shared {
+            true => holed_too(),
+            false => listing(between_peers(3, 1500), writer, &[gap(900, 1100)]),
+        };
+        let skipped = |solo: &Solo| {
+            [899, 1000, 1100, 1400].map(|ms| skips_by_writer(solo, ms)[usize::from(writer - 1)])
+        };
+        for cut in [other, whole.clone(), later(whole)] {
+            full_sync(&mut solo, reporting(cut, 1900), |_| ());
+        }
+        assert!(!is_incomplete(&solo));
+        assert_eq!(skipped(&solo), [false, true, false, false], "{writer} {is_shared}");
+        end_fence(&mut solo);
+        assert_eq!(skipped(&solo), [false; 4], "{writer} {is_shared}");
+    }
+}
+
+#[test]
+fn the_gap_in_a_shared_hole_waits_for_the_fence_that_only_a_peer_has() {
+    let mut solo = holed_after_a_report(&[]);
+    let fenced = vec![(ClusterId(4), HOME.incarnation)];
+    // Only the mark remembers this gap, since its source does not know of the fence.
+    let whole = listing(whole_until(9000), 3, &[gap(900, 1100)]);
+    for cut in [SyncSnapshotMeta { fenced, ..holed_too() }, whole] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    notify(&mut solo, Notice::AcceptLoss);
+    assert!(!is_incomplete(&solo));
+    // Cluster 4 still hears from the group, but not from cluster 3.
+    let mut fourth = reporting(snapshot(4, WRITTEN), 9000);
+    fourth.vector[2].1 = sample::stamp(1500, 3);
+    for cut in [fourth, reporting(between_peers(2, 0), 9000), reporting(between_peers(3, 0), 9000)]
+    {
+        full_sync(&mut solo, later(cut), |_| ());
+    }
+    let mut overlay = Overlay::new();
+    let view = View::new(&solo.rows, &mut overlay);
+    let (set, cursors) =
+        (LiveSet::read(&view).unwrap().unwrap(), cursor::read_view(&view).unwrap());
+    assert!(LostHistories::read(&view).unwrap().awaits_writes(&solo.context, &set, &cursors));
+    solo.set_peers(4, &[2, 3], &[4]);
+    assert_eq!([899, 1000, 1100].map(|ms| skips_by_writer(&solo, ms)[2]), [false, true, false]);
+}
+
+#[test]
+fn a_later_source_leaves_its_gap_inside_an_entry_that_it_shortens() {
+    let mut solo = holed_after_a_report(&[4]);
+    for cut in [holed_too(), whole_until(800)] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    assert_eq!([850, 1000, 1400].map(|ms| skips_by_writer(&solo, ms)[0]), [true; 3]);
+    let further = listing(later(whole_until(1900)), 1, &[gap(900, 1100)]);
+    full_sync(&mut solo, reporting(further, 1900), |_| ());
+    assert_eq!([850, 1000, 1400].map(|ms| skips_by_writer(&solo, ms)[0]), [false, true, false]);
+}
+
+#[test]
+fn a_group_keeps_no_passed_entry_of_its_own_writes_outside_its_holes() {
+    let mut solo = holed_after_a_report(&[4]);
+    with_gap(&mut solo, gap(0, 1100));
+    let lost = LostHistory { cluster: HOME.cluster, slots: SlotRange::ALL, gap: gap(900, 1100) };
+    let mut whole = reporting(whole_until(9000), 1900);
+    LostHistories { all: vec![lost], ..LostHistories::default() }.add_to(&mut whole);
+    for cut in [reporting(holed_too(), 1900), whole.clone(), later(whole)] {
+        full_sync(&mut solo, cut, |_| ());
+    }
     let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
-    // An entry that ended with the gap would go once all peers have reported a later watermark.
-    let lasting = row.all.iter().filter(|it| it.gap.before > Hlc::from_ms(2000));
-    let starts = Vec::from_iter(lasting.map(|it| (it.cluster, it.gap.after)));
-    assert_eq!(starts, [(HOME.cluster, Hlc::from_ms(900))]);
+    let own = Vec::from_iter(row.all.into_iter().filter(|it| it.cluster == HOME.cluster));
+    assert_eq!(own, [LostHistory { slots: HOLE, ..lost }]);
+}
+
+#[test]
+fn a_refill_keeps_only_the_cold_start_of_an_entry_that_a_lagging_peer_has_widened() {
+    let mut solo = holed_after_a_report(&[4]);
+    with_gap(&mut solo, gap(900, 1100));
+    let mut whole = whole_until(9000);
+    whole.histories.push(((HOME, GROUP), Hlc::from_ms(1100)));
+    for cut in [listing(between_peers(3, 1500), 1, &[gap(500, 1100)]), whole] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    assert_eq!([700, 1000].map(|ms| skips_by_writer(&solo, ms)[0]), [false, true]);
+}
+
+#[test]
+fn a_first_home_voids_no_cold_start_whose_writes_a_refill_has_not_brought_back() {
+    let mut solo = holed_after_a_report(&[4]);
+    with_gap(&mut solo, gap(900, 1100));
+    for cut in [holed_too(), listing(whole_until(9000), 1, &[gap(900, 1100)])] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    solo.assign(1, 1);
+    assert!(skips_by_writer(&solo, 1000)[0]);
+}
+
+#[test]
+fn a_refill_keeps_no_passed_entry_while_no_cluster_is_away() {
+    let mut solo = holed_after_a_report(&[]);
+    for cut in [between_peers(3, 1500), listing(whole_until(9000), 1, &[gap(900, 1100)])] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    assert!(!skips_by_writer(&solo, 1000)[0]);
 }
 
 #[test]
@@ -1246,6 +1380,18 @@ fn a_rewinding_group_shortens_no_entry_by_the_rows_that_it_discards() {
     assert_eq!(skips(&solo, [1201, 1500]), [true; 2]);
 }
 
+#[test]
+fn a_rewind_widens_an_entry_that_the_discarded_rows_had_shortened() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    let source = skipping(after_fence(1500, 100), gap(900, 1700));
+    full_sync(&mut solo, source.clone(), |_| ());
+    assert_eq!(skips(&solo, [1000, 1300]), [false, true]);
+    rewind_from(&mut solo, &[3]);
+    full_sync(&mut solo, later(source), |_| ());
+    assert_eq!(skips(&solo, [1000, 1300]), [true; 2]);
+}
+
 /// The snapshot of cluster 3, the home, after it has fenced and cut off cluster 2.
 fn after_failover() -> SyncSnapshotMeta {
     let mut home = HomeRow::new(statement(3), HOME.incarnation);
@@ -1367,14 +1513,62 @@ fn a_lagging_source_widens_no_entry_by_what_another_has_sent_between_two_gaps() 
 }
 
 #[test]
-fn a_refill_drops_no_cold_start_that_the_watermark_of_a_source_has_jumped_over() {
-    let mut jumped = between_peers(3, 1900);
-    jumped.histories[0].1 = Hlc::from_ms(1400);
-    let listed = skipping(of_fourth(1300), gap(1300, 1400));
-    for order in [[&jumped, &listed], [&listed, &jumped]] {
+fn a_refill_lists_only_the_gap_of_the_source_that_is_furthest_ahead() {
+    let (ahead, behind) = (skipping(after_fence(1500, 100), gap(900, 1100)), of_fourth(800));
+    for order in [[&ahead, &behind], [&behind, &ahead]] {
         let mut solo = holed_with_two_sources();
         order.into_iter().for_each(|cut| full_sync(&mut solo, cut.clone(), |_| ()));
-        assert_eq!(skips(&solo, [1250, 1350, 1450]), [false, true, false]);
+        assert_eq!(skips(&solo, [850, 1000, 1300]), [false, true, false]);
+    }
+}
+
+#[test]
+fn a_whole_group_takes_over_no_more_of_an_entry_than_it_skips_itself() {
+    let mut solo = having([900, 1500]);
+    full_sync(&mut solo, skipping(of_writer(1500, 100), gap(900, 1100)), |solo| {
+        solo.set_peers(2, &[2, 3], &[4]);
+    });
+    solo.set_peers(3, &[3], &[2, 4]);
+    for _ in 0..3 {
+        let nested = listing(after_fence(1500, 100), 2, &[gap(800, 1400), gap(900, 1100)]);
+        full_sync(&mut solo, nested, |_| ());
+        assert_eq!(skips(&solo, [850, 1000, 1300]), [false, true, false]);
+        let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+        assert_eq!(row.all.len(), 1);
+    }
+}
+
+#[test]
+fn nested_entries_that_both_copies_list_stay_as_they_are() {
+    let mut solo = having([800, 1500]);
+    solo.set_peers(2, &[3], &[2]);
+    let gaps = [gap(800, 1400), gap(800, 1100)];
+    for _ in 0..3 {
+        full_sync(&mut solo, listing(after_fence(1500, 100), 2, &gaps), |_| ());
+        let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+        assert_eq!(row.all.len(), 2);
+    }
+}
+
+#[test]
+fn a_group_keeps_its_deletes_for_a_new_entry_that_another_source_has_cut_short() {
+    let mut solo = holed_with_two_sources();
+    let ahead = skipping(after_fence(1500, 100), gap(900, 1100));
+    [ahead, of_fourth(800)].into_iter().for_each(|cut| full_sync(&mut solo, cut, |_| ()));
+    let row = LostHistories::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+    assert!(row.garbage_kept_until.is_some());
+}
+
+#[test]
+fn a_refill_drops_no_cold_start_that_the_watermark_of_a_source_has_jumped_over() {
+    let (mut jumped, without_id) = (between_peers(3, 1900), between_peers(3, 1900));
+    jumped.histories[0].1 = Hlc::from_ms(1400);
+    let listed = skipping(of_fourth(1300), gap(1300, 1400));
+    for order in [[&jumped, &listed], [&listed, &jumped], [&without_id, &listed]] {
+        let has_no_id = order.contains(&&without_id);
+        let mut solo = holed_with_two_sources();
+        order.into_iter().for_each(|cut| full_sync(&mut solo, cut.clone(), |_| ()));
+        assert_eq!(skips(&solo, [1250, 1350, 1450]), [false, true, has_no_id]);
     }
 }
 
@@ -1436,6 +1630,31 @@ fn an_inherited_hole_counts_without_its_entries_and_after_a_loss() {
     assert!(!refills_early_writes(&solo));
     lose(&mut solo, &[HOLE]);
     assert!(!refills_early_writes(&solo));
+}
+
+#[test]
+fn an_inherited_hole_counts_again_after_a_full_sync_that_may_have_listed_too_little() {
+    let mut solo = inheriting(&[2]);
+    let mut policy = solo.leader.policy;
+    policy.shipped_level = FormatLevel::FIVE;
+    solo.leader.set_policy(policy);
+    full_sync(&mut solo, later(holed_too()), |_| ());
+    assert!(!refills_early_writes(&solo));
+}
+
+#[test]
+fn an_inherited_hole_counts_again_once_its_entries_have_ended() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3, 4], &[2]);
+    for cut in [snapshot(4, WRITTEN), holed_too()] {
+        full_sync(&mut solo, reporting(cut, 9000), |_| ());
+    }
+    let listed = |solo: &Solo| {
+        Mark::read(&View::new(&solo.rows, &mut Overlay::new())).unwrap().unwrap().shared.listed
+    };
+    assert_eq!(listed(&solo), [HOLE]);
+    solo.set_peers(3, &[3, 4], &[]);
+    assert_eq!(listed(&solo), []);
 }
 
 #[test]

@@ -9,12 +9,14 @@ use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::{self, Cursor};
 use crate::sync::full::import_request::{IntervalList, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::LocalRow;
+use crate::sync::incomplete::{intersection, union};
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::history_at;
 use flotilla_model::view::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
 use flotilla_topology::stamp::Hlc;
+use std::cmp::Reverse;
 use std::io;
 
 /// Whether a source with this history id has run without a break since `time`. Zero is no id.
@@ -85,8 +87,8 @@ struct Holder<'a> {
 }
 
 impl Holder<'_> {
-    /// The slots in which it has all writes of an entry. `known` are the watermarks of both copies.
-    fn has(&self, lost: &LostHistory, known: &[SourceWatermark]) -> Vec<SlotRange> {
+    /// The parts of an entry that it may lack. `known` are the watermarks of both copies.
+    fn lacks(&self, lost: LostHistory, known: &[SourceWatermark]) -> Vec<LostHistory> {
         let passing = self.heard.iter().filter(|(it, history)| {
             // A rewind between two incarnations may have undone the writes.
             let is_earlier = |earlier: &SourceWatermark| {
@@ -99,17 +101,33 @@ impl Holder<'_> {
                 && is_unbroken(*history, lost.gap.after)
                 && !known.iter().any(is_earlier)
         });
-        let mut slots = Vec::from_iter(passing.filter_map(|(it, _)| it.slots.common(&self.slots)));
-        let skipping = self.entries.iter().filter(|it| {
-            it.cluster == lost.cluster
-                && it.gap.after < lost.gap.before
-                && lost.gap.after < it.gap.before
-        });
-        for lacking in skipping.map(|it| &it.slots).chain(&self.holes) {
-            cursor::take_slots(&mut slots, *lacking);
+        let passed = Vec::from_iter(passing.filter_map(|(it, _)| it.slots.common(&self.slots)));
+        let mut passed = union(&passed, &[]);
+        self.holes.iter().for_each(|hole| _ = cursor::take_slots(&mut passed, *hole));
+        let (mut left, mut skipped) = (vec![lost.slots], Vec::new());
+        for slots in intersection(&passed, &[lost.slots]) {
+            cursor::take_slots(&mut left, slots);
+            let part = LostHistory { slots, ..lost };
+            skipped.extend(self.entries.iter().filter_map(|it| it.common(&part)));
         }
-        slots
+        left.into_iter()
+            .map(|slots| LostHistory { slots, ..lost })
+            .chain(outermost(skipped))
+            .collect()
     }
+}
+
+/// These entries of one cluster, without the parts that lie inside another.
+fn outermost(mut entries: Vec<LostHistory>) -> Vec<LostHistory> {
+    entries.sort_by_key(|it| (it.gap.after, Reverse(it.gap.before)));
+    let mut all = Vec::<LostHistory>::new();
+    for lost in entries {
+        let mut left = vec![lost.slots];
+        let around = all.iter().filter(|it| it.gap.before >= lost.gap.before);
+        around.for_each(|it| _ = cursor::take_slots(&mut left, it.slots));
+        all.extend(left.into_iter().map(|slots| LostHistory { slots, ..lost }));
+    }
+    all
 }
 
 impl LostHistories {
@@ -117,6 +135,7 @@ impl LostHistories {
     pub(super) fn drop_passed(
         &mut self,
         context: &GroupContext,
+        now: Hlc,
         set: &LiveSet,
         earlier: &[LostHistory],
         merged: Merged<'_>,
@@ -155,12 +174,6 @@ impl LostHistories {
             });
         }
         let known = [&heard[..], &cut.heard].concat();
-        for lost in std::mem::take(&mut self.all) {
-            let mut left = vec![lost.slots];
-            for slots in holders.iter().flat_map(|holder| holder.has(&lost, &known)) {
-                cursor::take_slots(&mut left, slots);
-            }
-            self.all.extend(left.into_iter().map(|slots| LostHistory { slots, ..lost }));
-        }
+        holders.iter().for_each(|holder| self.narrow(now, |lost| holder.lacks(lost, &known)));
     }
 }

@@ -31,8 +31,8 @@
 //!
 //! 10. A cluster's log shortens the entries that begin at or after the group's watermark of it.
 //! 11. A full sync drops the entries of its source or of a fenced cluster that one of its copies
-//!     has passed without skipping them. A copy that has accepted a loss does not count, nor
-//!     does one that has taken over its watermark.
+//!     has passed, but for the writes that this copy skips. A copy that has accepted a loss does
+//!     not count, nor does one that has taken over its watermark.
 //!
 //! A lagging copy may also have the delete of a write that it never got, from the copy that has
 //! lost both:
@@ -45,11 +45,15 @@
 //!
 //! The sources of a refill come in any order, and may each lack other writes:
 //!
-//! 13. In the group's holes an entry gets the earliest start that either copy knows, and is then
-//!     shortened or dropped by the writes for which the sources since the loss have vouched. A
-//!     source with an accepted loss vouches for none, nor does any while a peer is below level 6.
+//! 13. In the group's holes an entry gets the earliest start that either copy knows, and then loses
+//!     the writes for which the sources since the loss have vouched. A source with an accepted loss
+//!     vouches for none, nor does any while a peer is below level 6: a row that such a source lacks
+//!     may be lost and not deleted, so a rejoin keeps it.
 //! 14. A lagging group that inherits holes while a cluster is away keeps its rows there, and rule 6
 //!     lists all that it skips. These rules do not count those slots as holes while the entries last.
+//! 15. A report that passes an entry shows only that the group once had the peer's writes. So an
+//!     entry that a refill leaves while a cluster is away, or that is cut out of a longer one, stays
+//!     until the peers have reported watermarks from after that.
 //!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
@@ -60,6 +64,7 @@ mod listed_holes;
 pub(crate) mod shared_holes;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unfilled;
 
 pub(crate) use caught_up::{mark_unlisted_loss, note_batch};
 
@@ -83,10 +88,11 @@ use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
 use std::ops::Range;
+use unfilled::Unfilled;
 
 const VERSION: u8 = 1;
-/// Of a row that ends with `garbage_kept_until`.
-const VERSION_KEEPING: u8 = 2;
+/// Of a row that ends with `garbage_kept_until` and `unfilled`.
+const VERSION_HOLES: u8 = 2;
 /// Entries that a group keeps; those of the oldest cold start are dropped first.
 const ENTRIES_MAX: usize = 4096;
 /// A snapshot has an entry as two `histories` of this incarnation, which no cluster has: the start
@@ -106,6 +112,42 @@ impl LostHistory {
     fn has_same_end(&self, other: &LostHistory) -> bool {
         (self.cluster, self.gap.before) == (other.cluster, other.gap.before)
     }
+
+    /// Whether a watermark with this history id counts for the entry. One that has passed the entry
+    /// may have jumped over it, if the entry is a cold start before that history.
+    fn trusts(&self, watermark: Hlc, history: Hlc) -> bool {
+        self.gap.contains(after(watermark)) || history < self.gap.before
+    }
+
+    /// The writes that are in both, if there can be any.
+    fn common(&self, other: &LostHistory) -> Option<LostHistory> {
+        let (ours, theirs) = (self.gap, other.gap);
+        let gap =
+            Gap { after: ours.after.max(theirs.after), before: ours.before.min(theirs.before) };
+        let has_any = self.cluster == other.cluster && gap.contains(after(gap.after));
+        let slots = self.slots.common(&other.slots).filter(|_| has_any)?;
+        Some(LostHistory { slots, gap, ..*self })
+    }
+}
+
+fn put_entries(out: &mut Encoder, entries: &[LostHistory]) {
+    out.put_varint(entries.len() as u64);
+    for LostHistory { cluster, slots, gap } in entries {
+        out.put_cluster(*cluster);
+        out.put_slots(*slots);
+        out.put_hlc(gap.after);
+        out.put_hlc(gap.before);
+    }
+}
+
+fn take_entries(from: &mut Decoder<'_>) -> Result<Vec<LostHistory>, DecodeError> {
+    let mut entries = Vec::new();
+    for _ in 0..from.count(ENTRIES_MAX, 21)? {
+        let (cluster, slots) = (from.cluster()?, from.slots()?);
+        let gap = Gap { after: from.hlc()?, before: from.hlc()? };
+        entries.push(LostHistory { cluster, slots, gap });
+    }
+    Ok(entries)
 }
 
 /// The value of the row.
@@ -119,6 +161,7 @@ pub(crate) struct LostHistories {
     pub has_home: bool,
     /// When the group last added an entry for holes (rule 12).
     pub garbage_kept_until: Option<Hlc>,
+    pub unfilled: Unfilled,
 }
 
 /// An item of a snapshot's `histories`.
@@ -147,18 +190,14 @@ impl LostHistories {
 
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        out.put_u8(self.garbage_kept_until.map_or(VERSION, |_| VERSION_KEEPING));
+        let has_holes = self.garbage_kept_until.is_some() || self.unfilled != Unfilled::default();
+        out.put_u8(if has_holes { VERSION_HOLES } else { VERSION });
         out.put_hlc(self.merged_at);
         out.put_bool(self.has_home);
-        out.put_varint(self.all.len() as u64);
-        for LostHistory { cluster, slots, gap } in &self.all {
-            out.put_cluster(*cluster);
-            out.put_slots(*slots);
-            out.put_hlc(gap.after);
-            out.put_hlc(gap.before);
-        }
-        if let Some(time) = self.garbage_kept_until {
-            out.put_hlc(time);
+        put_entries(&mut out, &self.all);
+        if has_holes {
+            out.put_option(self.garbage_kept_until, Encoder::put_hlc);
+            self.unfilled.encode(&mut out);
         }
         out.seal(0);
         out.into_bytes()
@@ -166,17 +205,15 @@ impl LostHistories {
 
     pub fn decode(value: &[u8]) -> Result<LostHistories, DecodeError> {
         let mut from = Decoder::new(unseal(value)?);
-        let version = value.first().copied().unwrap_or(VERSION).clamp(VERSION, VERSION_KEEPING);
-        from.version(version)?;
-        let (merged_at, has_home, mut all) = (from.hlc()?, from.bool()?, Vec::new());
-        for _ in 0..from.count(ENTRIES_MAX, 21)? {
-            let (cluster, slots) = (from.cluster()?, from.slots()?);
-            let gap = Gap { after: from.hlc()?, before: from.hlc()? };
-            all.push(LostHistory { cluster, slots, gap });
+        let version = from.version(VERSION_HOLES)?;
+        let (merged_at, has_home, all) = (from.hlc()?, from.bool()?, take_entries(&mut from)?);
+        let mut row = LostHistories { all, merged_at, has_home, ..LostHistories::default() };
+        if version == VERSION_HOLES {
+            row.garbage_kept_until = from.option(Decoder::hlc)?;
+            row.unfilled = Unfilled::decode(&mut from)?;
         }
-        let garbage_kept_until = (version == VERSION_KEEPING).then(|| from.hlc()).transpose()?;
         from.finish()?;
-        Ok(LostHistories { all, merged_at, has_home, garbage_kept_until })
+        Ok(row)
     }
 
     fn stored(view: &View<'_>) -> io::Result<LostHistories> {
@@ -195,6 +232,8 @@ impl LostHistories {
             );
             self.all.truncate(ENTRIES_MAX);
         }
+        self.unfilled.entries.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
+        self.unfilled.entries.truncate(ENTRIES_MAX);
         self.garbage_kept_until = self.garbage_kept_until.filter(|_| !self.all.is_empty());
         match self.all.is_empty() && self.merged_at == Hlc::ZERO {
             true if *stored != LostHistories::default() => view.delete(Self::ROW),
@@ -208,7 +247,11 @@ impl LostHistories {
         let (mut row, has_home) = (LostHistories::stored(view)?, HomeRow::read(view)?.is_some());
         if has_home && !row.has_home && !row.all.is_empty() {
             let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
-            row.all.retain(|lost| cold_starts.iter().all(|gap| gap.before != lost.gap.before));
+            let is_void =
+                |lost: &LostHistory| cold_starts.iter().any(|gap| gap.before == lost.gap.before);
+            let unfilled = row.take_unfilled(|_, _| true);
+            row.all.retain(|lost| !is_void(lost));
+            row.all.extend(unfilled);
         }
         Ok(LostHistories { has_home, ..row })
     }
@@ -251,7 +294,9 @@ impl LostHistories {
         let peers = Peers::new(context, set, cursors);
         let is_other = |lost: &LostHistory| lost.cluster != context.origin.cluster;
         let is_awaited = |lost| is_other(lost) && peers.may_have(lost, self.merged_at);
+        let Unfilled { since, entries } = &self.unfilled;
         self.all.iter().any(|lost| peers.is_any_away || is_awaited(lost))
+            || entries.iter().any(|lost| peers.lag_behind(lost.cluster, *since))
     }
 
     /// Whether the group may have tombstones that a peer lacks despite its watermarks (rule 5).
@@ -294,28 +339,53 @@ impl LostHistories {
         whole.into_iter().for_each(|slots| self.shorten(cluster, slots, had));
     }
 
-    /// Moves the entries of `cluster` in `slots` that begin in `had` to its end. It drops those that
-    /// `had` passes, unless they precede `history`: a watermark can jump over a cold start.
+    /// Replaces each entry with those `parts` of it that the group still lacks.
+    fn narrow(&mut self, now: Hlc, parts: impl Fn(LostHistory) -> Vec<LostHistory>) {
+        let mut inner = Vec::new();
+        for lost in std::mem::take(&mut self.all) {
+            for part in parts(lost) {
+                if part.has_same_end(&lost) { self.all.push(part) } else { inner.push(part) }
+            }
+        }
+        for part in inner {
+            let is_shorter =
+                |it: &LostHistory| it.has_same_end(&part) && it.gap.after > part.gap.after;
+            self.take_where(&[part.slots], is_shorter);
+            self.add(part);
+            self.unfilled.add(part, now);
+        }
+    }
+
+    /// Moves the entries of `cluster` in `slots` that begin in `had` to its end, or drops them.
     fn advance(&mut self, (cluster, slots): (ClusterId, SlotRange), had: Range<Hlc>, history: Hlc) {
         for lost in std::mem::take(&mut self.all) {
-            let has_rest = lost.gap.contains(after(had.end));
             let is_reached = lost.cluster == cluster
                 && had.contains(&lost.gap.after)
-                && (has_rest || history < lost.gap.before);
+                && lost.trusts(had.end, history);
             let Some(slots) = lost.slots.common(&slots).filter(|_| is_reached) else {
                 self.all.push(lost);
                 continue;
             };
             self.all.extend(lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost }));
-            let gap = Gap { after: had.end, ..lost.gap };
+            let (gap, has_rest) =
+                (Gap { after: had.end, ..lost.gap }, lost.gap.contains(after(had.end)));
             self.all.extend(has_rest.then_some(LostHistory { slots, gap, ..lost }));
         }
     }
 
     /// Removes and returns the parts of the entries in these slots.
     fn take(&mut self, holes: &[SlotRange]) -> Vec<LostHistory> {
+        self.take_where(holes, |_| true)
+    }
+
+    /// The same for some of the entries.
+    fn take_where(
+        &mut self,
+        holes: &[SlotRange],
+        is_taken: impl Fn(&LostHistory) -> bool,
+    ) -> Vec<LostHistory> {
         let mut taken = Vec::new();
-        for lost in std::mem::take(&mut self.all) {
+        for lost in Vec::from_iter(self.all.extract_if(.., |it| is_taken(it))) {
             let (mut left, part) = (vec![lost.slots], |slots| LostHistory { slots, ..lost });
             holes.iter().for_each(|hole| _ = cursor::take_slots(&mut left, *hole));
             self.all.extend(left.into_iter().map(part));
@@ -426,6 +496,13 @@ impl Peers {
         !self.reports.peers_have(writer, end) || (self.is_any_away && !is_own)
     }
 
+    /// Rule 15: whether one of them has not yet reported the group's or this peer's writes up to
+    /// `time`. A cluster that only the peer has fenced still reports those of the group.
+    fn lag_behind(&self, writer: ClusterId, time: Hlc) -> bool {
+        let lags = |cluster| !self.reports.peers_have(cluster, time);
+        lags(self.reports.own) || (self.is_peer(writer) && lags(writer))
+    }
+
     /// Whether the group's own watermark has passed this entry.
     fn has_passed(&self, lost: &LostHistory) -> bool {
         self.reports.heard.get(&lost.cluster).is_some_and(|heard| heard.hlc >= lost.gap.before)
@@ -448,6 +525,7 @@ pub(crate) fn follow(
         row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
         let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+        let known = row.all.clone();
         if !row.has_home {
             cold_starts.iter().for_each(|&gap| row.add(LostHistory { cluster, slots, gap }));
         }
@@ -467,25 +545,30 @@ pub(crate) fn follow(
             if Mark::read(view)?.is_none() {
                 new.extend(merged.mark.shared.entries().all);
             }
+            if fenced.is_some() {
+                row.note_unfilled(context, moment.now, &known, merged);
+            }
             let earlier = row.all.clone();
             row.merge(context, moment.now, &new, merged);
-            merged.mark.shared.shorten(&mut row, &merged.mark.holes);
+            let own = (cluster, &cold_starts[..]);
+            merged.mark.shared.shorten(&mut row, moment.now, &merged.mark.holes, own);
             caught_up::inherit_loss(view, cluster, &set, merged)?;
             // A peer of an earlier level lists nothing that it skips.
             if moment.allows(Feature::RefillTombstones) {
-                row.drop_passed(context, &set, &earlier, merged);
+                row.drop_passed(context, moment.now, &set, &earlier, merged);
             }
-            if row.all.iter().any(|lost| new.iter().any(|it| it.has_same_end(lost))) {
+            if row.all.iter().any(|lost| new.iter().any(|it| it.common(lost).is_some())) {
                 row.garbage_kept_until = Some(moment.now.max(merged.cut.closed.hlc));
             }
         }
         let peers = Peers::new(context, &set, &cursors);
         let deferred = reconcile::deferred_clusters(view)?;
+        let unfilled = row.take_unfilled(|lost, since| peers.lag_behind(lost.cluster, since));
         let (kept, dropped): (Vec<_>, _) = row.all.iter().partition(|lost| {
             peers.may_have(lost, row.merged_at)
                 || (deferred.contains(&lost.cluster) && !peers.has_passed(lost))
         });
-        row.all = kept;
+        row.all = [kept, unfilled].concat();
         if dropped.iter().any(|lost| lost.cluster != cluster) {
             listed_holes::forget(view)?;
         }

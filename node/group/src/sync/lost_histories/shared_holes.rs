@@ -7,7 +7,7 @@
 
 use super::caught_up::has_unlisted_loss;
 use super::holes::{latest, through};
-use super::{ENTRIES_MAX, LostHistories, LostHistory};
+use super::{ENTRIES_MAX, LostHistories, LostHistory, after};
 use crate::context::GroupContext;
 use crate::sync::cursor;
 use crate::sync::full::import_request::{SourceWatermark, SyncSnapshotMeta};
@@ -16,6 +16,7 @@ use crate::sync::incarnation::{put_ranges, take_ranges};
 use crate::sync::incomplete::{Mark, intersection, union};
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::UNKNOWN_HISTORY;
+use crate::sync::rollback_detection::Gap;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder};
 use flotilla_model::view::View;
 use flotilla_topology::features::Feature;
@@ -59,7 +60,20 @@ impl Received {
         beside.chain([earlier, later]).filter(|it| it.after < it.end).collect()
     }
 
-    /// The writes for which a snapshot vouches in a rejoin.
+    /// The parts of an entry that the source has not sent.
+    fn rest_of(&self, lost: LostHistory) -> Vec<LostHistory> {
+        let gap = Gap { after: self.after, before: after(self.end) };
+        let sent = LostHistory { cluster: self.cluster, slots: self.slots, gap };
+        let Some(LostHistory { slots, .. }) = lost.common(&sent) else { return vec![lost] };
+        let ends =
+            [Gap { before: after(self.after), ..lost.gap }, Gap { after: self.end, ..lost.gap }];
+        let gaps = ends.into_iter().filter(|gap| gap.contains(after(gap.after)));
+        let beside = lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost });
+        beside.chain(gaps.map(|gap| LostHistory { slots, gap, ..lost })).collect()
+    }
+
+    /// The writes for which a snapshot vouches in a rejoin. A rewind of their cluster has undone only
+    /// those that its source lacked: the failback has saved them, or the cluster lists them.
     fn of_snapshot(cut: &SyncSnapshotMeta) -> Vec<Received> {
         let heard = cut.heard.iter().map(|it| {
             let history = cut.histories.iter().find(|(of, _)| *of == (it.origin, it.group));
@@ -142,11 +156,31 @@ impl SharedHoles {
         }
     }
 
-    /// Rule 13, for the entries in these holes.
-    pub(super) fn shorten(&self, row: &mut LostHistories, holes: &[SlotRange]) {
+    /// Rule 13, for the entries in these holes. `own` is the group's cluster, with its cold starts.
+    pub(super) fn shorten(
+        &self,
+        row: &mut LostHistories,
+        now: Hlc,
+        holes: &[SlotRange],
+        (own, cold_starts): (ClusterId, &[Gap]),
+    ) {
+        // A watermark that has jumped over a cold start has still passed the writes before it.
+        let is_widened = |gap: &&Gap| {
+            let mut same =
+                row.all.iter().filter(|it| (it.cluster, it.gap.before) == (own, gap.before));
+            same.any(|it| it.gap.after < gap.after)
+        };
+        let starts = Vec::from_iter(cold_starts.iter().filter(is_widened).map(|gap| gap.after));
         for it in &self.received {
-            for slots in intersection(holes, &[it.slots]) {
-                row.advance((it.cluster, slots), it.after..it.end, it.history);
+            let passed = starts.iter().filter(|time| it.cluster == own && **time < it.end);
+            for &end in passed.chain([&it.end]) {
+                for slots in intersection(holes, &[it.slots]) {
+                    let sent = Received { slots, end, ..*it };
+                    row.narrow(now, |lost| match lost.trusts(end, it.history) {
+                        true => sent.rest_of(lost),
+                        false => vec![lost],
+                    });
+                }
             }
         }
     }
@@ -160,7 +194,7 @@ impl SharedHoles {
         }
         // A cold start that a watermark has jumped over gets an entry of its own.
         for it in &self.received {
-            row.advance((it.cluster, it.slots), it.after..it.end, Hlc::ZERO);
+            row.all = row.all.iter().flat_map(|lost| it.rest_of(*lost)).collect();
         }
         row
     }
@@ -179,6 +213,7 @@ impl SharedHoles {
         let (stored, mut row) = (LostHistories::stored(view)?, LostHistories::read(view)?);
         // The group may have lost the rows that had shortened these.
         let outdated = row.take(&self.slots);
+        new.iter().for_each(|lost| row.unfilled.add(*lost, now));
         new.into_iter().chain(outdated).for_each(|lost| row.add(lost));
         row.garbage_kept_until = row.garbage_kept_until.max(self.end()).max(Some(now));
         row.replace(view, context.group, &stored);
@@ -248,7 +283,6 @@ pub(crate) fn note_refill(
 mod tests {
     use super::*;
     use crate::sync::incomplete::tests::snapshot;
-    use crate::sync::rollback_detection::Gap;
     use flotilla_topology::stamp::Stamp;
 
     #[test]

@@ -161,6 +161,15 @@ fn a_full_row_drops_the_oldest_cold_start() {
 }
 
 #[test]
+fn a_full_row_notes_no_more_entries_than_it_can_read() {
+    let (solo, mut row, mut overlay) = (Solo::new(true), of(&[lost(2, 0, 9)]), Overlay::new());
+    (0..=ENTRIES_MAX as u64).for_each(|at| row.unfilled.add(lost(2, at, at + 9), Hlc(1)));
+    let view = &mut View::new(&solo.rows, &mut overlay);
+    row.replace(view, GROUP, &LostHistories::default());
+    assert_eq!(LostHistories::read(view).unwrap().unfilled.entries.len(), ENTRIES_MAX);
+}
+
+#[test]
 fn a_copy_of_some_slots_shortens_only_their_part() {
     let [first, second] = [0, 1].map(|half| SlotRange::partition(half, 2));
     let mut all = of(&[lost(2, 0, 100), lost(3, 0, 100)]);
@@ -217,8 +226,12 @@ fn the_row_has_these_bytes() {
     assert_eq!(unseal(&row.encode()).unwrap(), fields);
     assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
 
-    let keeping = LostHistories { garbage_kept_until: Some(Hlc(8)), ..row };
-    let fields = [&[2], &fields[1..], &8u64.to_be_bytes()].concat();
+    let unfilled = Unfilled { since: Hlc(6), entries: row.all.clone() };
+    let keeping = LostHistories { garbage_kept_until: Some(Hlc(8)), unfilled, ..row };
+    let [kept_until, since] = [8, 6].map(u64::to_be_bytes);
+    let fields = [&[2], &fields[1..], &[1], &kept_until, &since, &fields[10..]].concat();
     assert_eq!(unseal(&keeping.encode()).unwrap(), fields);
-    assert_eq!(LostHistories::decode(&keeping.encode()).unwrap(), keeping);
+    for row in [LostHistories { garbage_kept_until: None, ..keeping.clone() }, keeping] {
+        assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
+    }
 }
