@@ -1,40 +1,37 @@
 //! A demo that restarts on a third of a core becomes healthy, keeps its leaders and serves writes.
 
 use crate::harness::{Demo, alone, output_text};
-use rustix::process::{Pid, Signal, kill_process};
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// The servers run for one such slice, and are stopped for two, as under a CPU quota.
+/// The servers run for one such slice, and wait for two, as under a CPU quota.
 const SLICE: Duration = Duration::from_millis(33);
 
-fn signal_children(parent: u64, signal: Signal) {
-    for task in std::fs::read_dir(format!("/proc/{parent}/task")).unwrap().flatten() {
-        let children = std::fs::read_to_string(task.path().join("children")).unwrap_or_default();
-        for child in children.split_whitespace() {
-            kill_process(Pid::from_raw(child.parse().unwrap()).unwrap(), signal).unwrap();
-        }
-    }
+fn run(program: &str, args: &[&str]) {
+    let output = Command::new(program).args(args).output().unwrap();
+    assert!(output.status.success(), "{program}: {}", output_text(&output));
 }
 
-/// Runs `work` while the servers that the demo starts from now on share a third of one core.
+/// Runs `work` while the servers that the demo starts from now on share a third of one core. A
+/// real-time thread takes the rest. `SIGSTOP` would not do: it wakes every thread of every server,
+/// and the busy ones then wait behind those for seconds.
 fn on_a_third_of_a_core(demo: &Demo, work: impl FnOnce()) {
-    let pid = demo.process.pid();
-    assert!(std::fs::exists(format!("/proc/{pid}/task/{pid}/children")).unwrap());
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let allowed = status.lines().find_map(|line| line.strip_prefix("Cpus_allowed_list:")).unwrap();
     let core = allowed.trim().split(['-', ',']).next().unwrap();
-    let pinned = Command::new("taskset").args(["-apc", core, &pid.to_string()]).output().unwrap();
-    assert!(pinned.status.success(), "{}", output_text(&pinned));
+    run("taskset", &["-apc", core, &demo.process.pid().to_string()]);
     std::thread::scope(|scope| {
         let (_working, done) = mpsc::channel::<()>();
         scope.spawn(move || {
+            let task = std::fs::read_link("/proc/thread-self").unwrap();
+            let thread = task.file_name().unwrap().to_str().unwrap();
+            run("taskset", &["-pc", core, thread]);
+            run("chrt", &["--fifo", "--pid", "1", thread]);
             while done.recv_timeout(SLICE) == Err(RecvTimeoutError::Timeout) {
-                signal_children(pid, Signal::STOP);
-                std::thread::sleep(2 * SLICE);
-                signal_children(pid, Signal::CONT);
+                let start = Instant::now();
+                while start.elapsed() < 2 * SLICE {}
             }
         });
         work();
@@ -102,14 +99,14 @@ fn settles_after_a_restart(demo: Demo) {
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
+#[ignore = "slow, and needs root: run by make test-extra"]
 fn the_default_demo_settles_on_a_third_of_a_core() {
     let _machine = alone();
     settles_after_a_restart(Demo::start_colocated(&[]));
 }
 
 #[test]
-#[ignore = "slow: run by make test-extra"]
+#[ignore = "slow, and needs root: run by make test-extra"]
 fn forty_three_groups_settle_on_a_third_of_a_core() {
     let _machine = alone();
     let demo = Demo::start_colocated(&[]);
