@@ -42,15 +42,12 @@ pub(super) fn targets() -> Vec<Target> {
     let rows = vec![Receipts { ended: vec![ended; 2], ahead: [(origin, Hlc(9))].into() }];
     let gap = Gap { after: Hlc(8), before: Hlc(12) };
     let lost = LostHistory { cluster: origin.cluster, slots: SlotRange::ALL, gap };
-    let lost = Vec::from([None, Some(Hlc(21))].map(|garbage_kept_until| {
-        LostHistories {
-            all: vec![lost; 2],
-            merged_at: Hlc(20),
-            has_home: true,
-            garbage_kept_until,
-            unfilled: garbage_kept_until
-                .map_or(Unfilled::default(), |since| Unfilled { since, entries: vec![lost] }),
-        }
+    let lost = Vec::from([None, Some(Hlc(21))].map(|garbage_kept_until| LostHistories {
+        all: vec![lost; 2],
+        merged_at: Hlc(20),
+        has_home: true,
+        garbage_kept_until,
+        unfilled: Unfilled(Vec::from_iter(garbage_kept_until.map(|since| (lost, since)))),
     }));
     let marks = vec![MarkRequest { group }];
     let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];

@@ -1021,12 +1021,18 @@ fn reporting(mut cut: SyncSnapshotMeta, ms: u64) -> SyncSnapshotMeta {
     cut
 }
 
-/// A group that has lost [`HOLE`], after cluster 4 had reported all writes up to 1,500 ms.
-fn holed_after_a_report(fenced: &[u8]) -> Solo {
-    let mut solo = having([1500, 1500]);
+/// A group to which cluster 4 has reported all writes up to 1,500 ms.
+fn after_a_report(heard_ms: [u64; 2], fenced: &[u8]) -> Solo {
+    let mut solo = having(heard_ms);
     solo.set_peers(2, &[2, 3, 4], &[]);
     full_sync(&mut solo, reporting(snapshot(4, WRITTEN), 1500), |_| ());
     solo.set_peers(3, &[2, 3, 4][..3 - fenced.len()], fenced);
+    solo
+}
+
+/// The same after it has lost [`HOLE`].
+fn holed_after_a_report(fenced: &[u8]) -> Solo {
+    let mut solo = after_a_report([1500, 1500], fenced);
     lose(&mut solo, &[HOLE]);
     solo
 }
@@ -1088,6 +1094,70 @@ fn the_gap_in_a_shared_hole_waits_for_the_fence_that_only_a_peer_has() {
     assert!(LostHistories::read(&view).unwrap().awaits_writes(&solo.context, &set, &cursors));
     solo.set_peers(4, &[2, 3], &[4]);
     assert_eq!([899, 1000, 1100].map(|ms| skips_by_writer(&solo, ms)[2]), [false, true, false]);
+}
+
+#[test]
+fn a_lagging_group_keeps_the_gap_of_its_source_for_the_fence_that_only_the_source_has() {
+    for (heard_ms, is_skipped) in [(800, true), (1200, false)] {
+        let mut solo = after_a_report([heard_ms, 1500], &[]);
+        full_sync(&mut solo, reporting(between_peers(3, 1900), 1900), |_| ());
+        let mut source = reporting(skipping(between_peers(2, 1500), gap(900, 1100)), 1900);
+        source.vector.push((ClusterId(2), sample::stamp(1900, 2)));
+        source.fenced = vec![(ClusterId(4), HOME.incarnation)];
+        for cut in [source.clone(), later(source)] {
+            full_sync(&mut solo, cut, |_| ());
+        }
+        solo.set_peers(4, &[2, 3], &[4]);
+        assert_eq!(skips(&solo, [899, 1000, 1100]), [false, is_skipped, false], "{heard_ms}");
+        end_fence(&mut solo);
+        assert_eq!(skips(&solo, [1000]), [false]);
+    }
+}
+
+#[test]
+fn a_rewind_keeps_a_gap_in_its_own_writes_although_the_fenced_cluster_had_passed_it() {
+    let mut solo = after_a_report([1500, 1500], &[4]);
+    full_sync(&mut solo, reporting(between_peers(3, 1900), 1900), |_| ());
+    rewind_from(&mut solo, &[2]);
+    let source = reporting(listing(whole_until(1900), 1, &[gap(900, 1100)]), 1900);
+    full_sync(&mut solo, source, |_| ());
+    assert_eq!([899, 1000, 1100].map(|ms| skips_by_writer(&solo, ms)[0]), [false, true, false]);
+}
+
+/// A group whose refill has left a gap in the writes of this cluster, while cluster 4 is fenced.
+fn refilled_without(writer: u8) -> Solo {
+    let mut solo = holed_after_a_report(&[4]);
+    for cut in [holed_too(), listing(whole_until(9000), writer, &[gap(900, 1100)])] {
+        full_sync(&mut solo, reporting(cut, 1900), |_| ());
+    }
+    solo
+}
+
+#[test]
+fn the_child_of_a_split_keeps_a_gap_that_the_fenced_cluster_had_passed() {
+    let mut child = refilled_without(1);
+    child.context = child.child(SlotRange::partition(0, 2)).context;
+    child.restart();
+    child.set_peers(4, &[2, 3], &[4]);
+    assert!(skips_by_writer(&child, 1000)[0]);
+    end_fence(&mut child);
+    assert!(!skips_by_writer(&child, 1000)[0]);
+}
+
+#[test]
+fn a_gap_in_the_writes_of_a_removed_cluster_ends_with_the_fence() {
+    let mut solo = refilled_without(3);
+    solo.set_peers(4, &[2], &[4]);
+    assert!(skips_by_writer(&solo, 1000)[2]);
+    solo.set_peers(5, &[2, 4], &[]);
+    let mut returned = snapshot(4, WRITTEN);
+    returned.origin.incarnation.0 += 1;
+    for cut in [returned, between_peers(2, 1500)] {
+        let mut cut = reporting(later(cut), 9000);
+        cut.vector.retain(|(of, _)| *of != ClusterId(3));
+        full_sync(&mut solo, cut, |_| ());
+    }
+    assert!(!skips_by_writer(&solo, 1000)[2]);
 }
 
 #[test]
@@ -1279,12 +1349,102 @@ fn a_lagging_group_vouches_for_what_a_full_sync_brings_before_its_fence() {
 }
 
 #[test]
-fn a_log_that_continues_inside_an_entry_leaves_it() {
+fn a_log_that_continues_after_an_entry_leaves_it() {
     let mut solo = having([1500, 1500]);
     lose(&mut solo, &[HOLE]);
     full_sync(&mut solo, after_fence(1200, 100), |_| ());
     ship(&mut solo, of_writer(1900, 100), &written_by_2());
     assert_eq!(skips(&solo, [1200, 1201, 1500]), [false, true, true]);
+}
+
+#[test]
+fn a_log_that_continues_inside_an_entry_leaves_only_the_writes_before_it() {
+    let mut solo = holed_after_a_report(&[]);
+    let source = reporting(skipping(after_fence(1900, 100), gap(900, 1901)), 1600);
+    let skipped = |solo: &Solo| skips(solo, [1000, 1500, 1600, 1900]);
+    full_sync(&mut solo, source.clone(), |_| ());
+    assert_eq!(skipped(&solo), [true; 4]);
+    ship(&mut solo, of_writer(1700, 100), &written_by_2());
+    assert_eq!(skipped(&solo), [true, true, false, true]);
+    ship(&mut solo, later(of_writer(2000, 100)), &written_by_2());
+    solo.set_peers(4, &[3, 4], &[2]);
+    assert_eq!(skipped(&solo), [true, true, false, false]);
+}
+
+#[test]
+fn a_group_keeps_the_first_part_of_an_entry_that_a_log_has_cut_in_its_source() {
+    let mut solo = after_a_report([800, 1500], &[]);
+    let fenced = vec![(ClusterId(4), HOME.incarnation)];
+    let writer = SyncSnapshotMeta { fenced, ..reporting(of_writer(1200, 0), 1900) };
+    full_sync(&mut solo, skipping(writer, gap(800, 1900)), |_| ());
+    // Only the writer has fenced cluster 4, whose report passes the start.
+    let cut = listing(between_peers(3, 1700), 2, &[gap(800, 1201), gap(1700, 1900)]);
+    full_sync(&mut solo, reporting(cut, 1700), |_| ());
+    assert_eq!(skips(&solo, [1000, 1500, 1800]), [true, false, true]);
+}
+
+#[test]
+fn a_group_takes_over_no_entry_for_the_writes_that_a_live_cluster_has_sent_it() {
+    for (started_ms, live, is_skipped) in
+        [(100, &[2, 3][..], false), (1800, &[2, 3], true), (100, &[3], true)]
+    {
+        let mut solo = having([1200, 1500]);
+        ship(&mut solo, of_writer(1900, started_ms), &written_by_2());
+        solo.set_peers(2, live, &[4]);
+        full_sync(&mut solo, skipping(between_peers(3, 1200), gap(1200, 1501)), |_| ());
+        assert_eq!(skips(&solo, [1300]), [is_skipped], "{started_ms} {live:?}");
+    }
+}
+
+#[test]
+fn a_group_takes_over_an_entry_that_it_has_passed_through_an_accepted_loss_of_the_writer() {
+    for (heard_ms, is_skipped) in [(1200, true), (1900, false)] {
+        let mut solo = having([1100, 1500]);
+        ship(&mut solo, of_writer(heard_ms, 100), &written_by_2());
+        solo.set_peers(2, &[2, 3], &[4]);
+        let mut writer = later(of_writer(1900, 100));
+        mark_unlisted_loss(&mut writer);
+        full_sync(&mut solo, writer, |_| ());
+        full_sync(&mut solo, skipping(between_peers(3, 1200), gap(1200, 1501)), |_| ());
+        assert_eq!(skips(&solo, [1300]), [is_skipped], "{heard_ms}");
+    }
+}
+
+#[test]
+fn an_accepted_loss_is_not_passed_on_while_no_cluster_is_away() {
+    let (mut solo, mut writer) = (having([1200, 1500]), of_writer(1900, 100));
+    mark_unlisted_loss(&mut writer);
+    full_sync(&mut solo, writer, |_| ());
+    assert!(!compares_all_rows(&solo));
+}
+
+#[test]
+fn an_accepted_loss_counts_for_a_removed_cluster_only_once_that_is_added_again() {
+    let mut solo = having([1200, 1500]);
+    solo.set_peers(2, &[3], &[]);
+    let mut source = after_fence(1900, 100);
+    mark_unlisted_loss(&mut source);
+    full_sync(&mut solo, source, |_| ());
+    assert!(!compares_all_rows(&solo));
+    solo.set_peers(3, &[2, 3], &[]);
+    assert!(compares_all_rows(&solo));
+}
+
+#[test]
+fn a_new_entry_prolongs_none_that_all_peers_have_passed() {
+    let mut solo = refilled_without(1);
+    solo.set_peers(4, &[2, 3, 4], &[]);
+    let mut returned = snapshot(4, WRITTEN);
+    returned.origin.incarnation.0 += 1;
+    let fenced = vec![(ClusterId(4), returned.origin.incarnation)];
+    for cut in [returned, between_peers(2, 1500)] {
+        full_sync(&mut solo, reporting(later(cut), 3000), |_| ());
+    }
+    assert!(skips_by_writer(&solo, 1000)[0], "cluster 3 has not reported yet");
+    solo.wall_ms = 4000;
+    let source = SyncSnapshotMeta { fenced, ..skipping(between_peers(3, 3500), gap(3200, 3400)) };
+    full_sync(&mut solo, reporting(later(source), 3500), |_| ());
+    assert_eq!([skips_by_writer(&solo, 1000)[0], skips(&solo, [3300])[0]], [false, true]);
 }
 
 /// The same snapshot with an entry for the writes of cluster 2.
@@ -1364,7 +1524,7 @@ fn an_accepted_loss_is_passed_on_with_the_watermark_of_a_fenced_cluster() {
     for (heard_ms, marks) in [(1200, 1), (1900, 0)] {
         let mut solo = having([heard_ms, 1500]);
         solo.set_peers(2, &[3], &[2]);
-        let mut cut = after_fence(1900, 100);
+        let mut cut = SyncSnapshotMeta { closed: sample::stamp(1500, 3), ..after_fence(1900, 100) };
         mark_unlisted_loss(&mut cut);
         full_sync(&mut solo, cut, |_| ());
         assert_eq!(marks_of(&solo), marks, "{heard_ms}");
@@ -1670,19 +1830,29 @@ fn an_entry_from_the_hole_of_a_source_begins_at_the_groups_own_watermark() {
 
 #[test]
 fn a_source_that_knows_no_home_yet_passes_on_all_entries_but_the_cold_starts_of_both() {
-    for (writer, is_inherited, is_skipped) in [(2, false, true), (3, true, true), (3, false, false)]
-    {
+    for (writer, is_cold_start, is_inherited, is_skipped) in [
+        (2, true, false, true),
+        (3, true, true, true),
+        (3, true, false, false),
+        (3, false, false, true),
+        (1, true, false, false),
+        (1, false, false, true),
+    ] {
         let mut solo = having([1000, 1000]);
         solo.assign(1, 3);
         solo.set_peers(2, &[3], &[2]);
         let mut cut = listing(between_peers(3, 1500), writer, &[gap(1200, 1501)]);
+        if is_cold_start {
+            with_gap(&mut solo, gap(1200, 1501));
+            cut.add_interval(IntervalList::Gaps, [1200, 1501].map(|ms| Hlc::from_ms(ms).0));
+        }
         if is_inherited {
             cut.holes = Some(vec![HOLE]);
             cut.add_slots(IntervalList::ListedHoles, HOLE);
         }
         full_sync(&mut solo, cut, |_| ());
         let skipped = [1100, 1300].map(|ms| skips_by_writer(&solo, ms)[usize::from(writer - 1)]);
-        assert_eq!(skipped, [false, is_skipped], "{writer} {is_inherited}");
+        assert_eq!(skipped, [false, is_skipped], "{writer} {is_cold_start} {is_inherited}");
     }
 }
 

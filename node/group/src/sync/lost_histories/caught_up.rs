@@ -3,10 +3,11 @@
 //! A watermark that passes an entry usually proves nothing, since the cluster may have lost those
 //! writes itself. It does if the cluster's last cold start, its history id, precedes them.
 
+use super::shared_holes::Received;
 use super::{LostHistories, LostHistory, Merged, after};
 use crate::context::GroupContext;
 use crate::messages::sync::RemoteBatch;
-use crate::sync::cursor::{self, Cursor};
+use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::{IntervalList, SourceWatermark, SyncSnapshotMeta};
 use crate::sync::home::LocalRow;
 use crate::sync::incomplete::{intersection, union};
@@ -15,8 +16,9 @@ use crate::sync::receipts::history_at;
 use flotilla_model::view::View;
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::slot::SlotRange;
-use flotilla_topology::stamp::Hlc;
+use flotilla_topology::stamp::{Hlc, Stamp};
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::io;
 
 /// Whether a source with this history id has run without a break since `time`. Zero is no id.
@@ -27,18 +29,21 @@ fn is_unbroken(history: Hlc, time: Hlc) -> bool {
 /// Rule 10, for a batch that moves a cursor from `old` to `new`.
 pub(crate) fn note_batch(
     view: &mut View<'_>,
+    now: Hlc,
     batch: &RemoteBatch,
     old: Option<&Cursor>,
     new: &Cursor,
 ) -> io::Result<()> {
     let Some(from) = old.map(|old| old.closed.hlc) else { return Ok(()) };
     let (stored, to) = (LostHistories::stored(view)?, batch.closed.hlc);
-    let history = history_at(new, batch.origin);
-    if stored.all.is_empty() || !is_unbroken(history, from) {
+    let (cluster, history) = (batch.origin.cluster, history_at(new, batch.origin));
+    let is_ahead = |lost: &LostHistory| lost.cluster == cluster && from < lost.gap.before;
+    if !stored.all.iter().any(is_ahead) || !is_unbroken(history, from) {
         return Ok(());
     }
-    let mut row = stored.clone();
-    row.advance((batch.origin.cluster, batch.source_slots), from..to, history);
+    let (mut row, slots) = (stored.clone(), batch.source_slots);
+    let sent = Received { cluster, slots, after: from, end: to, history };
+    row.narrow(now, |lost| sent.rest_of(lost));
     row.replace(view, batch.target, &stored);
     Ok(())
 }
@@ -52,22 +57,29 @@ pub(super) fn has_unlisted_loss(cut: &SyncSnapshotMeta) -> bool {
     !cut.intervals(IntervalList::UnlistedLoss).is_empty()
 }
 
-/// A group that takes over a fenced cluster's watermark from such a snapshot shares its loss.
+/// While a cluster is away, a group shares the loss of such a snapshot if it takes over the watermark
+/// of the source or of a fenced cluster.
 pub(super) fn inherit_loss(
     view: &mut View<'_>,
-    own: ClusterId,
-    set: &LiveSet,
+    context: &GroupContext,
+    (set, fenced): (&LiveSet, &BTreeSet<ClusterId>),
     merged: Merged<'_>,
 ) -> io::Result<()> {
-    let Merged { cut, cursors, local, .. } = merged;
-    let is_taken_over = |it: &SourceWatermark| {
-        let ours = cursors.get(&(it.origin, it.group)).map(|cursor| cursor.closed);
-        it.origin.cluster != own
-            && is_fenced(set, cut, it)
-            && (local.rewinding || ours < Some(it.closed))
+    let (Merged { cut, cursors, local, .. }, own) = (merged, context.origin.cluster);
+    let is_taken_over = |(source, closed): (SourceGroup, Stamp)| {
+        local.rewinding || cursors.get(&source).map(|cursor| cursor.closed) < Some(closed)
     };
-    if has_unlisted_loss(cut) && cut.heard.iter().any(is_taken_over) {
-        LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
+    let heard = cut.heard.iter().filter(|it| it.origin.cluster != own && is_fenced(set, cut, it));
+    let heard = heard.map(|it| ((it.origin, it.group), it.closed));
+    let written = ((cut.origin, cut.group), cut.closed);
+    if has_unlisted_loss(cut) && heard.chain([written]).any(is_taken_over) {
+        let mut local = LocalRow::read(view)?;
+        // A return or a removal ends the loss, and this group may have removed the fenced clusters.
+        match set.is_any_away(cursors, context.slots) || fenced.iter().any(|it| set.has_peer(*it)) {
+            true => local.has_accepted_loss = true,
+            false => local.had_accepted_loss = true,
+        }
+        local.write(view);
     }
     Ok(())
 }
@@ -146,7 +158,9 @@ impl LostHistories {
         if !local.has_accepted_loss {
             let history =
                 |it: &SourceWatermark| history_at(&cursors[&(it.origin, it.group)], it.origin);
-            let heard = heard.iter().filter(is_fenced).map(|it| (*it, history(it))).collect();
+            let counts =
+                |it: &&SourceWatermark| is_fenced(it) || set.live.contains(&it.origin.cluster);
+            let heard = heard.iter().filter(counts).map(|it| (*it, history(it))).collect();
             holders.push(Holder {
                 slots: context.slots,
                 holes: merged.lacking(context.slots),

@@ -29,10 +29,11 @@
 //!
 //! A lagging copy may yet receive those writes, and delete them. A rejoin must not bring them back:
 //!
-//! 10. A cluster's log shortens the entries that begin at or after the group's watermark of it.
-//! 11. A full sync drops the entries of its source or of a fenced cluster that one of its copies
-//!     has passed, but for the writes that this copy skips. A copy that has accepted a loss does
-//!     not count, nor does one that has taken over its watermark.
+//! 10. The entries lose the writes that a cluster's log brings.
+//! 11. A full sync drops the entries that one of its copies has passed, but for the writes that this
+//!     copy skips. The source counts for its own writes and a fenced cluster's, the group also for a
+//!     live one's. A copy that has accepted a loss does not count, nor does one that has taken over
+//!     its watermarks while a cluster is away.
 //!
 //! A lagging copy may also have the delete of a write that it never got, from the copy that has
 //! lost both:
@@ -51,9 +52,9 @@
 //!     may be lost and not deleted, so a rejoin keeps it.
 //! 14. A lagging group that inherits holes while a cluster is away keeps its rows there, and rule 6
 //!     lists all that it skips. These rules do not count those slots as holes while the entries last.
-//! 15. A report that passes an entry shows only that the group once had the peer's writes. So an
-//!     entry that a refill leaves while a cluster is away, or that is cut out of a longer one, stays
-//!     until the peers have reported watermarks from after that.
+//! 15. A report that passes an entry does not show that the group has those writes. So an entry that
+//!     a refill or a lagging group takes over while a cluster is away, or that is cut out of a longer
+//!     one, stays until the peers have reported watermarks from after that.
 //!
 //! With a home rule 1 does not apply, and the file of a cluster that was cut off gets the writes of
 //! the entries. The row needs format level 6.
@@ -75,8 +76,8 @@ use crate::sync::home::{HomeRow, LocalRow, Moment};
 use crate::sync::incomplete::{Mark, intersection};
 use crate::sync::live_set::{self, LiveSet};
 use crate::sync::reconcile;
-use crate::sync::rollback_detection::Gap;
 use crate::sync::rollback_detection::record::Record;
+use crate::sync::rollback_detection::{Gap, gaps_of};
 use bytes::Bytes;
 use flotilla_base::codec::{DecodeError, Decoder, Encoder, unseal};
 use flotilla_base::flaws::{self, LaterFlaw};
@@ -87,7 +88,6 @@ use flotilla_topology::ids::{ClusterId, GroupId, Incarnation, Origin};
 use flotilla_topology::slot::{Slot, SlotRange};
 use flotilla_topology::stamp::{Hlc, Stamp};
 use std::io;
-use std::ops::Range;
 use unfilled::Unfilled;
 
 const VERSION: u8 = 1;
@@ -111,6 +111,11 @@ impl LostHistory {
     /// Whether both come from one cold start or one full sync. Entries only lose their start.
     fn has_same_end(&self, other: &LostHistory) -> bool {
         (self.cluster, self.gap.before) == (other.cluster, other.gap.before)
+    }
+
+    /// Whether it is the entry of one of these cold starts.
+    fn is_one_of(&self, cold_starts: &[Gap]) -> bool {
+        cold_starts.iter().any(|gap| gap.before == self.gap.before)
     }
 
     /// Whether a watermark with this history id counts for the entry. One that has passed the entry
@@ -232,8 +237,8 @@ impl LostHistories {
             );
             self.all.truncate(ENTRIES_MAX);
         }
-        self.unfilled.entries.sort_by_key(|lost| std::cmp::Reverse(lost.gap.before));
-        self.unfilled.entries.truncate(ENTRIES_MAX);
+        self.unfilled.0.sort_by_key(|(lost, _)| std::cmp::Reverse(lost.gap.before));
+        self.unfilled.0.truncate(ENTRIES_MAX);
         self.garbage_kept_until = self.garbage_kept_until.filter(|_| !self.all.is_empty());
         match self.all.is_empty() && self.merged_at == Hlc::ZERO {
             true if *stored != LostHistories::default() => view.delete(Self::ROW),
@@ -247,8 +252,7 @@ impl LostHistories {
         let (mut row, has_home) = (LostHistories::stored(view)?, HomeRow::read(view)?.is_some());
         if has_home && !row.has_home && !row.all.is_empty() {
             let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
-            let is_void =
-                |lost: &LostHistory| cold_starts.iter().any(|gap| gap.before == lost.gap.before);
+            let is_void = |lost: &LostHistory| lost.is_one_of(&cold_starts);
             let unfilled = row.take_unfilled(|_, _| true);
             row.all.retain(|lost| !is_void(lost));
             row.all.extend(unfilled);
@@ -294,9 +298,8 @@ impl LostHistories {
         let peers = Peers::new(context, set, cursors);
         let is_other = |lost: &LostHistory| lost.cluster != context.origin.cluster;
         let is_awaited = |lost| is_other(lost) && peers.may_have(lost, self.merged_at);
-        let Unfilled { since, entries } = &self.unfilled;
         self.all.iter().any(|lost| peers.is_any_away || is_awaited(lost))
-            || entries.iter().any(|lost| peers.lag_behind(lost.cluster, *since))
+            || self.unfilled.0.iter().any(|(lost, since)| peers.lag_behind(lost.cluster, *since))
     }
 
     /// Whether the group may have tombstones that a peer lacks despite its watermarks (rule 5).
@@ -356,23 +359,6 @@ impl LostHistories {
         }
     }
 
-    /// Moves the entries of `cluster` in `slots` that begin in `had` to its end, or drops them.
-    fn advance(&mut self, (cluster, slots): (ClusterId, SlotRange), had: Range<Hlc>, history: Hlc) {
-        for lost in std::mem::take(&mut self.all) {
-            let is_reached = lost.cluster == cluster
-                && had.contains(&lost.gap.after)
-                && lost.trusts(had.end, history);
-            let Some(slots) = lost.slots.common(&slots).filter(|_| is_reached) else {
-                self.all.push(lost);
-                continue;
-            };
-            self.all.extend(lost.slots.without(&slots).map(|slots| LostHistory { slots, ..lost }));
-            let (gap, has_rest) =
-                (Gap { after: had.end, ..lost.gap }, lost.gap.contains(after(had.end)));
-            self.all.extend(has_rest.then_some(LostHistory { slots, gap, ..lost }));
-        }
-    }
-
     /// Removes and returns the parts of the entries in these slots.
     fn take(&mut self, holes: &[SlotRange]) -> Vec<LostHistory> {
         self.take_where(holes, |_| true)
@@ -395,16 +381,24 @@ impl LostHistories {
     }
 
     /// Rule 2: the entries of the snapshot that the group takes over.
-    fn adopted(&self, context: &GroupContext, merged: Merged<'_>) -> Vec<LostHistory> {
+    fn adopted(
+        &self,
+        context: &GroupContext,
+        cold_starts: &[Gap],
+        merged: Merged<'_>,
+    ) -> Vec<LostHistory> {
         let Merged { cut, cursors, .. } = merged;
         let mut theirs = LostHistories { all: Self::of_snapshot(cut), ..LostHistories::default() };
         theirs.all = theirs.take(&[context.slots]);
         if cut.home.is_some() != self.has_home {
-            // The first home voids the cold starts of both copies.
+            // The first home voids the cold starts of both copies. One that the snapshot no longer
+            // names stays, as in a peer that took it over before.
             let listed = theirs.take(&cut.slots_of(IntervalList::ListedHoles));
-            theirs
-                .all
-                .retain(|it| ![context.origin.cluster, cut.origin.cluster].contains(&it.cluster));
+            for (cluster, gaps) in
+                [(context.origin.cluster, cold_starts), (cut.origin.cluster, &gaps_of(cut))]
+            {
+                theirs.all.retain(|it| it.cluster != cluster || !it.is_one_of(gaps));
+            }
             theirs.all.extend(listed);
         }
         // In its holes the source may also lack the writes before an entry.
@@ -426,23 +420,28 @@ impl LostHistories {
     }
 
     /// Rules 2 and 3, with the `new` entries for the holes of this full sync.
-    fn merge(&mut self, context: &GroupContext, now: Hlc, new: &[LostHistory], merged: Merged<'_>) {
+    fn merge(
+        &mut self,
+        context: &GroupContext,
+        now: Hlc,
+        (new, adopted): (&[LostHistory], &[LostHistory]),
+        merged: Merged<'_>,
+    ) {
         let (cut, ours) = (merged.cut, SourceWatermark::of(merged.cursors));
         let (our_entries, their_entries) = (self.all.clone(), Self::of_snapshot(cut));
         let (our_holes, their_holes) = (merged.lacking(context.slots), cut.unlisted_holes());
         // The group may have lost the rows that had shortened these, so the earliest start counts.
         let mut all = [new, &self.take(&our_holes)].concat();
-        let adopted = self.adopted(context, merged);
         if !adopted.is_empty() {
             self.merged_at = now;
         }
-        all.extend(&adopted);
+        all.extend(adopted);
         all.sort_by_key(|lost| lost.gap.after);
         all.into_iter().for_each(|lost| self.add(lost));
         let we_lack = (&our_holes[..], &our_entries[..]);
         let they_lack = (&their_holes[..], &their_entries[..]);
         for (entries, copy, lacks) in
-            [(&our_entries[..], context.slots, we_lack), (&adopted[..], cut.slots, they_lack)]
+            [(&our_entries[..], context.slots, we_lack), (adopted, cut.slots, they_lack)]
         {
             for (it, slots) in entries.iter().filter_map(|it| Some((it, it.slots.common(&copy)?))) {
                 self.shorten_by(lacks, (it.cluster, slots, it.gap.after));
@@ -545,14 +544,15 @@ pub(crate) fn follow(
             if Mark::read(view)?.is_none() {
                 new.extend(merged.mark.shared.entries().all);
             }
-            if fenced.is_some() {
-                row.note_unfilled(context, moment.now, &known, merged);
-            }
+            let adopted = row.adopted(context, &cold_starts, merged);
+            row.note_unfilled(context, moment.now, (&known, &adopted), fenced.is_some(), merged);
             let earlier = row.all.clone();
-            row.merge(context, moment.now, &new, merged);
+            row.merge(context, moment.now, (&new, &adopted), merged);
             let own = (cluster, &cold_starts[..]);
             merged.mark.shared.shorten(&mut row, moment.now, &merged.mark.holes, own);
-            caught_up::inherit_loss(view, cluster, &set, merged)?;
+            if let Some(fenced) = &fenced {
+                caught_up::inherit_loss(view, context, (&set, fenced), merged)?;
+            }
             // A peer of an earlier level lists nothing that it skips.
             if moment.allows(Feature::RefillTombstones) {
                 row.drop_passed(context, moment.now, &set, &earlier, merged);

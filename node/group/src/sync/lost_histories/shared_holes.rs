@@ -61,7 +61,7 @@ impl Received {
     }
 
     /// The parts of an entry that the source has not sent.
-    fn rest_of(&self, lost: LostHistory) -> Vec<LostHistory> {
+    pub(super) fn rest_of(&self, lost: LostHistory) -> Vec<LostHistory> {
         let gap = Gap { after: self.after, before: after(self.end) };
         let sent = LostHistory { cluster: self.cluster, slots: self.slots, gap };
         let Some(LostHistory { slots, .. }) = lost.common(&sent) else { return vec![lost] };

@@ -51,8 +51,13 @@ fn a_survivor_knows_what_a_wiped_cluster_has_lost_until_the_third_one_is_back() 
         solo.set_peers(3, &[2, 3], &[]);
         assert_eq!(merge(&mut solo, wiped()), [lost(2, 50, 100)]);
         assert!(compares_all_rows(&solo));
-        let mut returned = cut(watermark(origin(3, 2), 130), 0, &[]);
-        returned.vector.push((ClusterId(2), watermark(origin(2, 2), 120).closed));
+        let now = Hlc::from_ms(solo.wall_ms + 1).0;
+        assert_eq!(
+            merge(&mut solo, cut(watermark(origin(2, 2), now), now, &[])),
+            [lost(2, 50, 100)]
+        );
+        let mut returned = cut(watermark(origin(3, 2), now), now, &[]);
+        returned.vector.push((ClusterId(2), watermark(origin(2, 2), now).closed));
         assert_eq!(merge(&mut solo, returned), []);
         assert!(!compares_all_rows(&solo));
     }
@@ -166,7 +171,7 @@ fn a_full_row_notes_no_more_entries_than_it_can_read() {
     (0..=ENTRIES_MAX as u64).for_each(|at| row.unfilled.add(lost(2, at, at + 9), Hlc(1)));
     let view = &mut View::new(&solo.rows, &mut overlay);
     row.replace(view, GROUP, &LostHistories::default());
-    assert_eq!(LostHistories::read(view).unwrap().unfilled.entries.len(), ENTRIES_MAX);
+    assert_eq!(LostHistories::read(view).unwrap().unfilled.0.len(), ENTRIES_MAX);
 }
 
 #[test]
@@ -178,6 +183,22 @@ fn a_copy_of_some_slots_shortens_only_their_part() {
     let halves = [(second, 60), (first, 0)];
     let [short, whole] = halves.map(|(slots, after)| LostHistory { slots, ..lost(2, after, 100) });
     assert_eq!(all.all, [short, lost(3, 0, 100), whole]);
+}
+
+#[test]
+fn a_part_that_is_cut_out_of_an_entry_replaces_a_shorter_one_with_its_end() {
+    let (long, part) = (lost(2, 0, 100), lost(2, 0, 50));
+    let mut row = of(&[long, lost(2, 30, 50)]);
+    row.narrow(Hlc(200), |it| vec![if it == long { part } else { it }]);
+    assert_eq!(row.all, [part]);
+}
+
+#[test]
+fn an_entry_that_was_noted_twice_keeps_the_later_time() {
+    let (entry, mut row) = (lost(2, 0, 100), of(&[lost(2, 0, 100)]));
+    [200, 300].into_iter().for_each(|now| row.unfilled.add(entry, Hlc(now)));
+    assert_eq!(row.take_unfilled(|_, _| true), [entry]);
+    assert_eq!(row.unfilled.0, [(entry, Hlc(300))]);
 }
 
 #[test]
@@ -226,10 +247,10 @@ fn the_row_has_these_bytes() {
     assert_eq!(unseal(&row.encode()).unwrap(), fields);
     assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
 
-    let unfilled = Unfilled { since: Hlc(6), entries: row.all.clone() };
+    let unfilled = Unfilled(vec![(row.all[0], Hlc(6))]);
     let keeping = LostHistories { garbage_kept_until: Some(Hlc(8)), unfilled, ..row };
     let [kept_until, since] = [8, 6].map(u64::to_be_bytes);
-    let fields = [&[2], &fields[1..], &[1], &kept_until, &since, &fields[10..]].concat();
+    let fields = [&[2], &fields[1..], &[1], &kept_until, &fields[10..], &since].concat();
     assert_eq!(unseal(&keeping.encode()).unwrap(), fields);
     for row in [LostHistories { garbage_kept_until: None, ..keeping.clone() }, keeping] {
         assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
