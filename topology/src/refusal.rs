@@ -148,6 +148,21 @@ pub fn incomplete_source() -> String {
     "the receiver keeps its copy, because the sender's may be incomplete".to_owned()
 }
 
+const REJOINING: &str = "the group is rejoining: it needs a full sync from clusters ";
+
+/// The line from a group that gives no sync snapshot until it has the state of these clusters.
+#[doc(hidden)]
+pub fn rejoining(owed: impl IntoIterator<Item = ClusterId>) -> String {
+    let owed = Vec::from_iter(owed.into_iter().map(|id| id.to_string()));
+    format!("{REJOINING}{} first", owed.join(", "))
+}
+
+/// Whether a line has that refusal, and it names this cluster.
+pub(crate) fn is_rejoin_waiting_for(line: &str, cluster: ClusterId) -> bool {
+    let owed = line.split_once(REJOINING).and_then(|(_, rest)| rest.split_once(" first"));
+    owed.is_some_and(|(ids, _)| ids.split(", ").any(|id| id == cluster.to_string()))
+}
+
 /// The line for [`RefusalKind::Busy`] from a group that another cluster is rewinding.
 pub fn rewinding_to(source: ClusterId) -> String {
     format!("the receiver is being rewound to cluster {source}: {}", Busy.marker())

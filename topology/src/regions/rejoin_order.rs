@@ -5,6 +5,7 @@ use super::remedy::Steps;
 use super::{Action, Regions};
 use crate::api::{ClusterStatus, LinkReason};
 use crate::ids::ClusterId;
+use crate::refusal::is_rejoin_waiting_for;
 
 impl ClusterStatus {
     /// Whether the links between this cluster and a peer stay stopped until this one has rejoined.
@@ -34,8 +35,49 @@ impl Regions<'_> {
     pub fn second_to_rejoin<'p>(&self, peers: &[&'p ClusterStatus]) -> Option<&'p ClusterStatus> {
         let is_left = |peer: &&ClusterStatus| {
             peers.iter().any(|at| peer.must_rejoin(at) || at.has_fenced(peer.map.cluster))
+                || (self.is_stranded(peer, peers) && !self.is_any_home(peer.map.cluster))
         };
         peers.iter().copied().filter(is_left).min_by_key(|it| self.is_any_home(it.map.cluster))
+    }
+
+    /// Whether one of these peers cannot finish its own rejoin, because that waits for the state of a
+    /// cluster that has since been wiped or restored. It sends the other peers nothing meanwhile.
+    fn is_stranded(&self, peer: &ClusterStatus, peers: &[&ClusterStatus]) -> bool {
+        let is_peer = |id| peers.iter().any(|it| it.map.cluster == id);
+        let lost = self.statuses.values().filter(|it| it.must_rejoin(peer));
+        lost.map(|it| it.map.cluster).filter(|id| !is_peer(*id)).any(|id| {
+            let mut links = peer.links.iter().filter(|link| is_peer(link.peer));
+            links.any(|link| is_rejoin_waiting_for(&link.detail, id))
+        })
+    }
+
+    /// A cluster that has fenced `own`, and is returning to one of its peers, and that peer. The peer
+    /// sends no state to either before they count each other.
+    fn returning_beside<'p>(
+        &self,
+        own: &ClusterStatus,
+        peers: &[&'p ClusterStatus],
+    ) -> Option<(ClusterId, &'p ClusterStatus)> {
+        let id = own.map.cluster;
+        let others = self.others(id).filter(|it| it.has_fenced(id)).map(|it| it.map.cluster);
+        others.filter(|other| peers.iter().all(|it| it.map.cluster != *other)).find_map(|other| {
+            let returns = |at: &&ClusterStatus| {
+                [id, other].iter().all(|it| at.awaits(*it) && !at.has_fenced(*it))
+            };
+            Some((other, peers.iter().copied().find(returns)?))
+        })
+    }
+
+    /// A cluster with which `id` has a mutual fence, and with which a third has gone on. `id` must
+    /// lift its fence first, or `link rejoin` leaves that cluster out, and the third waits for it.
+    pub(super) fn fenced_survivor(&self, id: ClusterId) -> Option<ClusterId> {
+        let own = self.statuses.get(&id)?;
+        let thirds =
+            || self.others(id).filter(|at| at.awaits(id) && !own.has_fenced(at.map.cluster));
+        let others = self.others(id).filter(|it| it.has_fenced(id)).map(|it| it.map.cluster);
+        others
+            .filter(|other| own.has_fenced(*other))
+            .find(|other| thirds().any(|at| at.map.peer(*other).is_some() && !at.awaits(*other)))
     }
 
     /// A namespace in which a cluster must be rewound, and its home, if these peers of the cluster
@@ -79,16 +121,28 @@ impl Regions<'_> {
         }
         let mut peers = counted.clone();
         peers.retain(|it| !is_given_up(&counted, it.map.cluster));
-        let second = self.second_to_rejoin(&peers)?.map.cluster;
+        let fence = |id, at: &ClusterStatus| {
+            Some(Steps::Do(None, Some(Action::FenceAt(self.name(id), at.map.name.clone()))))
+        };
+        if let Some((other, at)) = self.returning_beside(own, &peers) {
+            return fence(other, at);
+        }
+        // A home may have the only copy of its last writes, so the lost cluster gives way.
+        if peers.iter().any(|it| self.is_any_home(it.map.cluster) && self.is_stranded(it, &peers))
+            && let Some(at) = peers.iter().find(|at| !at.has_fenced(id))
+        {
+            return fence(id, at);
+        }
+        let second = self.second_to_rejoin(&peers)?;
+        let (is_stranded, second) = (self.is_stranded(second, &peers), second.map.cluster);
         if self.rival(second).is_some() {
             return Some(self.rejoin(second));
         }
         // A stopped link keeps its reason for some seconds after a rejoin has begun.
-        if !self.is_fenced(second) && peers.iter().any(|at| at.awaits(second)) {
+        if !is_stranded && !self.is_fenced(second) && peers.iter().any(|at| at.awaits(second)) {
             return None;
         }
         let counts = |at: &&ClusterStatus| at.map.peer(second).is_some_and(|it| it.counts());
-        let at = peers.into_iter().chain([own]).find(counts)?;
-        Some(Steps::Do(None, Some(Action::FenceAt(self.name(second), at.map.name.clone()))))
+        fence(second, peers.into_iter().chain([own]).find(counts)?)
     }
 }

@@ -41,6 +41,8 @@ pub enum Action {
     Recover,
     /// Let the second cluster stop waiting for the first.
     FenceAt(String, String),
+    /// Let the second cluster lift its fence of the first.
+    ReturnAt(String, String),
 }
 
 impl Action {
@@ -60,6 +62,7 @@ impl Action {
             Action::Recover => add(&["recover"]),
             Action::Fence(name) => add(&["link", "fence", name]),
             Action::FenceAt(name, at) => add(&["link", "fence", name, "--cluster", at]),
+            Action::ReturnAt(name, at) => add(&["link", "return", name, "--cluster", at]),
             Action::DropLease(name, at) => {
                 add(&["namespace", "home", name, at, "--manual", "--force"])
             }

@@ -44,10 +44,12 @@ impl Regions<'_> {
         let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
             || assignments.any(|it| it.failed_over_from == Some(id))
             || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
-        Steps::Do(
-            start,
-            Some(if is_cut_off { Action::Failback(name) } else { Action::Rejoin(name) }),
-        )
+        let action = match self.fenced_survivor(id) {
+            _ if is_cut_off => Action::Failback(name),
+            Some(survivor) => Action::ReturnAt(self.name(survivor), name),
+            None => Action::Rejoin(name),
+        };
+        Steps::Do(start, Some(action))
     }
 
     /// Whether some peers await a cluster, and all of them let it rejoin without an operator.

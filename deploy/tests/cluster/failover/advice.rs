@@ -222,6 +222,91 @@ fn the_status_leads_two_wiped_regions_through_their_rejoins() {
     demo.stop();
 }
 
+/// Three regions, of which north is the home and has one key.
+fn three_with_a_key() -> Demo {
+    let demo = Demo::start(&THREE_REGIONS);
+    demo.does_when_possible(&["namespace", "home", "default", "north"]);
+    demo.redis("north", 0).becomes(&["SET", "first", "v"], "OK");
+    demo.verify_equal();
+    demo
+}
+
+fn run_all(demo: &Demo, lines: &[&str]) {
+    lines.iter().for_each(|line| _ = demo.does(&Vec::from_iter(line.split(' '))));
+}
+
+/// Begins a rejoin that a paused link keeps from finishing.
+fn begin_rejoin(demo: &Demo, region: &str, until: &str) {
+    eventually("the rejoin has begun", || {
+        let text = output_text(&demo.tool(&["link", "rejoin", region, "--timeout", "8s"]));
+        if text.contains(until) { Ok(()) } else { Err(text) }
+    });
+}
+
+/// Runs each of these commands once the status advises it. They must lead to a healthy mesh.
+fn follow_advice(demo: &Demo, steps: &[&str]) {
+    let out = demo.file("cut-off.jsonl");
+    for step in steps {
+        demo.status_says(&format!("Run `flotilla {step}`."));
+        let file = ["--out", out.to_str().unwrap()].into_iter().filter(|_| step.contains("rejoin"));
+        demo.does(&Vec::from_iter(step.split(' ').chain(file)));
+    }
+    demo.wait_healthy();
+    for region in ["east", "west", "north"] {
+        demo.redis(region, 0).becomes(&["EXISTS", "first"], "1");
+    }
+    demo.verify_equal();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_leads_two_regions_back_that_return_at_once_with_fences_of_each_other() {
+    let _machine = busy();
+    let demo = three_with_a_key();
+    run_all(
+        &demo,
+        &[
+            "link pause east --cluster north",
+            "link fence west --cluster east",
+            "link fence west --cluster north",
+            "link fence east --cluster west",
+            "link fence east --cluster north",
+        ],
+    );
+    for region in ["east", "west"] {
+        begin_rejoin(&demo, region, &format!("north: `{region}` is returning"));
+    }
+    run_all(&demo, &["link resume east --cluster north"]);
+    follow_advice(
+        &demo,
+        &["link fence west --cluster north", "link return east --cluster west", "link rejoin west"],
+    );
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_leads_a_region_back_that_was_wiped_during_the_rejoin_of_another() {
+    let _machine = busy();
+    let demo = three_with_a_key();
+    run_all(
+        &demo,
+        &[
+            "link pause east --cluster west",
+            "link fence east --cluster west",
+            "link fence east --cluster north",
+        ],
+    );
+    begin_rejoin(&demo, "east", "north: `east` is returning");
+    demo.kill_region("west").iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    demo.ctl(&["restart", "west"]);
+    follow_advice(
+        &demo,
+        &["link fence east --cluster north", "link rejoin west", "link rejoin east"],
+    );
+    demo.stop();
+}
+
 #[test]
 #[ignore = "slow: run by make test-extra"]
 fn the_status_leads_a_wiped_region_back_to_two_that_have_each_replaced_it() {

@@ -83,13 +83,7 @@ impl IncarnationState {
                 "this replica has not applied cluster incarnation {incarnation} yet"
             ));
         }
-        let owed: Vec<String> = self.owed.keys().map(ToString::to_string).collect();
-        (!self.is_whole()).then(|| {
-            format!(
-                "the group is rejoining: it needs a full sync from clusters {} first",
-                owed.join(", ")
-            )
-        })
+        (!self.is_whole()).then(|| flotilla_topology::refusal::rejoining(self.owed.keys().copied()))
     }
 
     /// Whether the group needs no further full sync to rejoin.

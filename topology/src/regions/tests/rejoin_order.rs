@@ -61,6 +61,63 @@ fn of_two_wiped_clusters_one_is_fenced_until_the_other_has_rejoined() {
 }
 
 #[test]
+fn a_cluster_whose_rejoin_waits_for_a_wiped_one_is_fenced_first() {
+    for standing in [Standing::Live, Standing::Returning] {
+        let mut all = mesh();
+        roll_back(&mut all[1], EAST);
+        set_standing(&mut all[2], EAST, standing);
+        let wait_for = |east: &mut Status, owed: &[ClusterId]| {
+            let why = crate::refusal::rejoining(owed.iter().copied());
+            east.links[1].state = LinkState::NeedsMerge;
+            east.links[1].detail = format!("cannot snapshot group 1: east-n1: {why}");
+        };
+        let step = |all: &[Status]| Regions::of(all).worded(Regions::of(all).rejoin(WEST)).0;
+        wait_for(&mut all[0], &[NORTH, ClusterId(22)]);
+        assert_eq!(step(&all), "Run `flotilla link rejoin west`.");
+        wait_for(&mut all[0], &[WEST, NORTH]);
+        assert_eq!(step(&all), "Run `flotilla link fence east --cluster north`.");
+        set_standing(&mut all[2], EAST, Standing::Fenced);
+        assert_eq!(step(&all), "Run `flotilla link rejoin west`.");
+    }
+}
+
+#[test]
+fn of_two_clusters_that_return_with_fences_of_each_other_one_is_fenced_again() {
+    let mut all = mesh();
+    for (at, peer) in [(0, WEST), (1, EAST), (2, WEST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    set_standing(&mut all[2], EAST, Standing::Returning);
+    let step = |all: &[Status]| Regions::of(all).worded(Regions::of(all).rejoin(EAST)).0;
+    assert_eq!(step(&all), "Run `flotilla link rejoin east`.");
+    set_standing(&mut all[2], WEST, Standing::Returning);
+    assert_eq!(step(&all), "Run `flotilla link fence west --cluster north`.");
+    set_standing(&mut all[2], WEST, Standing::Fenced);
+    set_standing(&mut all[2], EAST, Standing::Live);
+    assert_eq!(command(&all), "link return east --cluster west");
+    set_standing(&mut all[1], EAST, Standing::Returning);
+    assert_eq!(command(&all), "link rejoin west");
+}
+
+#[test]
+fn a_wiped_cluster_gives_way_to_a_home_whose_rejoin_waits_for_it() {
+    let mut all = mesh();
+    for (own, state) in
+        all.iter_mut().zip([HomeState::Open, HomeState::ReadOnly, HomeState::ReadOnly])
+    {
+        assign(own, EAST, state);
+    }
+    roll_back(&mut all[1], EAST);
+    all[0].links[1].state = LinkState::NeedsMerge;
+    all[0].links[1].detail = crate::refusal::rejoining([WEST]);
+    for (at, name) in [(0, "east"), (2, "north")] {
+        assert_eq!(command(&all), format!("link fence west --cluster {name}"));
+        set_standing(&mut all[at], WEST, Standing::Fenced);
+    }
+    assert_eq!(command(&all), "link rejoin west");
+}
+
+#[test]
 fn a_standby_of_the_later_home_is_intact_although_the_earlier_one_has_fenced_both() {
     let mut all = mesh();
     for (at, peer) in [(0, WEST), (0, NORTH), (1, EAST), (2, EAST)] {
