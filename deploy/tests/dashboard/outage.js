@@ -21,21 +21,25 @@ const lagChart = (page, from, to) => chart(link(page, from, to), "Lag (log scale
 
 /** The headline, the link's card and its chart agree after every change of the headline. */
 async function checkOneLag(page) {
-  const seen = await page.evaluateHandle(() => {
-    const figures = [];
+  const figures = await page.evaluateHandle(() => []);
+  const observer = await figures.evaluateHandle((seen) => {
     const headline = document.querySelector("h1");
-    new MutationObserver(() => {
+    const started = new MutationObserver(() => {
       const [, lag, from, to] = headline.textContent.match(/Worst lag (.+) (\w+)→(\w+)/) ?? [];
       const card = document.querySelector(`[aria-label="${from} to ${to}"]`);
       const text = (part) => card.querySelector(part).textContent;
       if (card && headline.textContent.startsWith("All links live")) {
-        figures.push([lag, text(".value"), text(".lag data")]);
+        seen.push([lag, text(".value"), text(".lag data")]);
       }
-    }).observe(headline, { subtree: true, childList: true, characterData: true });
-    return figures;
+    });
+    started.observe(headline, { subtree: true, childList: true, characterData: true });
+    return started;
   });
-  await eventually(async () => assert.ok((await seen.jsonValue()).length >= LAG_UPDATES_CHECKED));
-  for (const [lag, ...others] of await seen.jsonValue()) assert.deepEqual(others, [lag, lag]);
+  const seen = () => figures.jsonValue();
+  await eventually(async () => assert.ok((await seen()).length >= LAG_UPDATES_CHECKED));
+  // After a change of the view, a card has no chart until the history has arrived.
+  await observer.evaluate((it) => it.disconnect());
+  for (const [lag, ...others] of await seen()) assert.deepEqual(others, [lag, lag]);
 }
 
 /** The demo is younger than an hour, so the charts of that range start with its first sample. */
