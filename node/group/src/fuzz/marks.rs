@@ -48,6 +48,7 @@ pub(super) fn targets() -> Vec<Target> {
         has_home: true,
         garbage_kept_until,
         unfilled: Unfilled(Vec::from_iter(garbage_kept_until.map(|since| (lost, since)))),
+        is_pinned: garbage_kept_until.is_some(),
     }));
     let marks = vec![MarkRequest { group }];
     let arrivals = vec![ArrivalRequest { group, origin, mark, any_history: false, wait: true }];

@@ -215,7 +215,7 @@ fn finish_entry(
         batch,
         (cursor.as_ref(), &contents.effects),
     )?;
-    lost_histories::note_batch(&mut view, moment.now, batch, cursor.as_ref(), &next)?;
+    lost_histories::note_batch(&mut view, moment, batch, cursor.as_ref(), &next)?;
     if first {
         import::abort_superseded(&mut view, source, batch.source_slots)?;
     }

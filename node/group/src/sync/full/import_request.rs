@@ -87,6 +87,8 @@ pub(crate) enum IntervalList {
     UnlistedLoss = 3,
     /// The holes for which the entries list all that the group lacks.
     ListedHoles = 4,
+    /// Not empty if a peer's watermarks may have passed the entries below format level 6.
+    PinnedEntries = 5,
 }
 
 /// The timestamp up to which all writes of one source group have been received.

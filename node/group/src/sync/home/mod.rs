@@ -251,7 +251,7 @@ fn settle_inheriting(
     seen: Option<&Statement>,
     sender: Option<&HomeRow>,
 ) -> io::Result<()> {
-    let is_incomplete = incomplete::settle(view, context, moment.now)?;
+    let is_incomplete = incomplete::settle(view, context, moment)?;
     incomplete::tombstones::settle(view, context)?;
     let (known, own) = (HomeRow::read(view)?, context.origin);
     let first = || seen.map(|seen| HomeRow::new(seen.clone(), own.incarnation));
@@ -334,7 +334,7 @@ pub(crate) fn accept_loss(
         && moment.level.has(Feature::RefillTombstones)
     {
         LocalRow { has_accepted_loss: true, ..LocalRow::read(view)? }.write(view);
-        shared_holes::accept_loss(view, context, moment.now, mark)?;
+        shared_holes::accept_loss(view, context, moment, mark)?;
     }
     incomplete::clear(view);
     settle(view, context, moment, None)

@@ -234,7 +234,11 @@ pub(crate) fn stop_waiting_for(
 
 /// Ends the mark once the peers have refilled the group, or none is left. Returns whether the group
 /// is still incomplete.
-pub(crate) fn settle(view: &mut View<'_>, context: &GroupContext, now: Hlc) -> io::Result<bool> {
+pub(crate) fn settle(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+) -> io::Result<bool> {
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
     let Some(set) = LiveSet::read(view)? else { return Ok(true) };
     // Only a namespace with a home must exist in every cluster.
@@ -250,7 +254,7 @@ pub(crate) fn settle(view: &mut View<'_>, context: &GroupContext, now: Hlc) -> i
         None => !set.live.iter().chain(&set.fenced).any(|peer| shares(&peer)),
     };
     if is_whole {
-        mark.shared.list(view, context, now)?;
+        mark.shared.list(view, context, moment)?;
         clear(view);
     }
     Ok(!is_whole)

@@ -1119,7 +1119,11 @@ fn a_rewind_keeps_a_gap_in_its_own_writes_although_the_fenced_cluster_had_passed
     let mut solo = after_a_report([1500, 1500], &[4]);
     full_sync(&mut solo, reporting(between_peers(3, 1900), 1900), |_| ());
     rewind_from(&mut solo, &[2]);
-    let source = reporting(listing(whole_until(1900), 1, &[gap(900, 1100)]), 1900);
+    let mut source = reporting(listing(whole_until(1900), 1, &[gap(900, 1100)]), 1900);
+    // The rewind keeps the reports of the clusters that its source has heard as far.
+    let cursors = cursor::read_view(&View::new(&solo.rows, &mut Overlay::new())).unwrap();
+    source.heard.retain(|it| it.origin.cluster == ClusterId(1));
+    source.heard.extend(SourceWatermark::of(&cursors).iter().filter(|it| it.origin.cluster.0 > 2));
     full_sync(&mut solo, source, |_| ());
     assert_eq!([899, 1000, 1100].map(|ms| skips_by_writer(&solo, ms)[0]), [false, true, false]);
 }
@@ -1410,6 +1414,91 @@ fn a_group_takes_over_an_entry_that_it_has_passed_through_an_accepted_loss_of_th
     }
 }
 
+fn set_peer_level(solo: &mut Solo, level: FormatLevel) {
+    let mut policy = solo.leader.policy;
+    policy.shipped_level = level;
+    solo.leader.set_policy(policy);
+}
+
+fn is_pinned(solo: &Solo) -> bool {
+    let meta = GroupMeta::new(TabletId(1), ReplicaId(1));
+    let cut = snapshot_meta(&solo.context, &meta, &solo.rows).unwrap();
+    !cut.intervals(IntervalList::PinnedEntries).is_empty()
+}
+
+#[test]
+fn an_entry_outlasts_the_upgrade_of_a_peer_that_may_have_jumped_over_it() {
+    let (five, six) = (FormatLevel::FIVE, FormatLevel::CURRENT);
+    for (level, is_refill) in [(five, false), (five, true), (six, false), (six, true)] {
+        let mut solo = having([1500, 1500]);
+        lose(&mut solo, &[HOLE]);
+        solo.set_peers(2, &[3], &[2]);
+        set_peer_level(&mut solo, level);
+        full_sync(&mut solo, after_fence(1200, 100), |_| ());
+        set_peer_level(&mut solo, six);
+        if is_refill {
+            lose(&mut solo, &[HOLE]);
+        }
+        full_sync(&mut solo, later(after_fence(1900, 100)), |_| ());
+        let kept = [skips(&solo, [1300])[0], is_pinned(&solo)];
+        assert_eq!(kept, [level == five; 2], "{level} {is_refill}");
+    }
+}
+
+#[test]
+fn a_group_pins_an_entry_that_it_has_taken_over_once_an_older_peer_is_added() {
+    let mut solo = after_a_report([1200, 1500], &[4]);
+    full_sync(&mut solo, skipping(between_peers(3, 1200), gap(1200, 1501)), |_| ());
+    solo.set_peers(4, &[2, 3, 5], &[4]);
+    assert!(!is_pinned(&solo));
+    set_peer_level(&mut solo, FormatLevel::FIVE);
+    ship(&mut solo, of_writer(1250, 1240), &written_by_2());
+    assert!(is_pinned(&solo));
+}
+
+#[test]
+fn an_accepted_loss_beside_an_older_peer_pins_its_entries() {
+    for level in [FormatLevel::FIVE, FormatLevel::CURRENT] {
+        let mut solo = holed_after_a_report(&[4]);
+        full_sync(&mut solo, holed_too(), |_| ());
+        set_peer_level(&mut solo, level);
+        notify(&mut solo, Notice::AcceptLoss);
+        assert!(!is_incomplete(&solo));
+        assert_eq!(is_pinned(&solo), level == FormatLevel::FIVE);
+    }
+}
+
+#[test]
+fn a_group_takes_over_a_pinned_entry_that_it_has_passed_and_keeps_it_until_the_fence_ends() {
+    for is_sent_pinned in [false, true] {
+        let mut solo = after_a_report([1200, 1500], &[4]);
+        ship(&mut solo, of_writer(1900, 100), &written_by_2());
+        let mut source = skipping(between_peers(3, 1200), gap(1200, 1501));
+        if is_sent_pinned {
+            source.add_slots(IntervalList::PinnedEntries, SlotRange::ALL);
+        }
+        for cut in [source, later(between_peers(3, 1200))] {
+            full_sync(&mut solo, cut, |_| ());
+            assert_eq!([skips(&solo, [1300])[0], is_pinned(&solo)], [is_sent_pinned; 2]);
+        }
+        end_fence(&mut solo);
+        assert_eq!([skips(&solo, [1300])[0], is_pinned(&solo)], [false; 2]);
+    }
+}
+
+#[test]
+fn an_accepted_loss_is_shared_while_a_peer_is_returning_or_fenced_only_by_the_source() {
+    for is_returning in [true, false] {
+        let mut solo = after_a_report([1200, 1500], if is_returning { &[4] } else { &[] });
+        solo.set_peers(4, &[2, 3, 4], &[]);
+        let mut writer = of_writer(1900, 100);
+        writer.fenced.extend((!is_returning).then_some((ClusterId(4), HOME.incarnation)));
+        mark_unlisted_loss(&mut writer);
+        full_sync(&mut solo, writer, |_| ());
+        assert!(compares_all_rows(&solo), "{is_returning}");
+    }
+}
+
 #[test]
 fn an_accepted_loss_is_not_passed_on_while_no_cluster_is_away() {
     let (mut solo, mut writer) = (having([1200, 1500]), of_writer(1900, 100));
@@ -1479,9 +1568,7 @@ fn a_refilled_group_vouches_for_what_its_peer_has_received_since() {
         lose(&mut solo, &[HOLE]);
         solo.set_peers(2, &[3], &[2]);
         full_sync(&mut solo, after_fence(1200, 100), |_| ());
-        let mut policy = solo.leader.policy;
-        policy.shipped_level = peer_level;
-        solo.leader.set_policy(policy);
+        set_peer_level(&mut solo, peer_level);
         full_sync(&mut solo, cut, |_| ());
         assert_eq!(skips(&solo, [1201, 1500]), [is_skipped; 2], "{case}");
     }

@@ -9,7 +9,7 @@ use crate::context::GroupContext;
 use crate::messages::sync::RemoteBatch;
 use crate::sync::cursor::{self, Cursor, SourceGroup};
 use crate::sync::full::import_request::{IntervalList, SourceWatermark, SyncSnapshotMeta};
-use crate::sync::home::LocalRow;
+use crate::sync::home::{LocalRow, Moment};
 use crate::sync::incomplete::{intersection, union};
 use crate::sync::live_set::LiveSet;
 use crate::sync::receipts::history_at;
@@ -26,24 +26,31 @@ fn is_unbroken(history: Hlc, time: Hlc) -> bool {
     history != Hlc::ZERO && history <= time
 }
 
-/// Rule 10, for a batch that moves a cursor from `old` to `new`.
+/// Rule 10 and the pin of rule 11, for a batch that moves a cursor from `old` to `new`.
 pub(crate) fn note_batch(
     view: &mut View<'_>,
-    now: Hlc,
+    moment: Moment,
     batch: &RemoteBatch,
     old: Option<&Cursor>,
     new: &Cursor,
 ) -> io::Result<()> {
-    let Some(from) = old.map(|old| old.closed.hlc) else { return Ok(()) };
-    let (stored, to) = (LostHistories::stored(view)?, batch.closed.hlc);
+    let stored = LostHistories::stored(view)?;
     let (cluster, history) = (batch.origin.cluster, history_at(new, batch.origin));
-    let is_ahead = |lost: &LostHistory| lost.cluster == cluster && from < lost.gap.before;
-    if !stored.all.iter().any(is_ahead) || !is_unbroken(history, from) {
+    let from = old.map(|old| old.closed.hlc).filter(|from| {
+        let is_ahead = |lost: &LostHistory| lost.cluster == cluster && *from < lost.gap.before;
+        stored.all.iter().any(is_ahead) && is_unbroken(history, *from)
+    });
+    // The level of a new peer becomes known only after the live set has changed.
+    let is_pinned = !stored.all.is_empty() && stored.must_pin(moment, None);
+    if from.is_none() && is_pinned == stored.is_pinned {
         return Ok(());
     }
-    let (mut row, slots) = (stored.clone(), batch.source_slots);
-    let sent = Received { cluster, slots, after: from, end: to, history };
-    row.narrow(now, |lost| sent.rest_of(lost));
+    let mut row = LostHistories { is_pinned, ..stored.clone() };
+    if let Some(after) = from {
+        let (slots, end) = (batch.source_slots, batch.closed.hlc);
+        let sent = Received { cluster, slots, after, end, history };
+        row.narrow(moment.now, |lost| sent.rest_of(lost));
+    }
     row.replace(view, batch.target, &stored);
     Ok(())
 }

@@ -33,7 +33,9 @@
 //! 11. A full sync drops the entries that one of its copies has passed, but for the writes that this
 //!     copy skips. The source counts for its own writes and a fenced cluster's, the group also for a
 //!     live one's. A copy that has accepted a loss does not count, nor does one that has taken over
-//!     its watermarks while a cluster is away.
+//!     its watermarks while a cluster is away. A peer below level 6 takes over watermarks without
+//!     their entries, and seems to have passed them after its upgrade. So a group pins the entries
+//!     that it has beside such a peer: this rule then drops none, there or in a receiver.
 //!
 //! A lagging copy may also have the delete of a write that it never got, from the copy that has
 //! lost both:
@@ -48,8 +50,8 @@
 //!
 //! 13. In the group's holes an entry gets the earliest start that either copy knows, and then loses
 //!     the writes for which the sources since the loss have vouched. A source with an accepted loss
-//!     vouches for none, nor does any while a peer is below level 6: a row that such a source lacks
-//!     may be lost and not deleted, so a rejoin keeps it.
+//!     vouches for none, nor does any while a peer is below level 6 or the entries are pinned: a row
+//!     that such a source lacks may be lost and not deleted, so a rejoin keeps it.
 //! 14. A lagging group that inherits holes while a cluster is away keeps its rows there, and rule 6
 //!     lists all that it skips. These rules do not count those slots as holes while the entries last.
 //! 15. A report that passes an entry does not show that the group has those writes. So an entry that
@@ -91,7 +93,7 @@ use std::io;
 use unfilled::Unfilled;
 
 const VERSION: u8 = 1;
-/// Of a row that ends with `garbage_kept_until` and `unfilled`.
+/// Of a row that ends with `garbage_kept_until`, `unfilled` and `is_pinned`.
 const VERSION_HOLES: u8 = 2;
 /// Entries that a group keeps; those of the oldest cold start are dropped first.
 const ENTRIES_MAX: usize = 4096;
@@ -167,6 +169,8 @@ pub(crate) struct LostHistories {
     /// When the group last added an entry for holes (rule 12).
     pub garbage_kept_until: Option<Hlc>,
     pub unfilled: Unfilled,
+    /// Whether rules 11 and 13 trust no watermark until the last entry has ended.
+    pub is_pinned: bool,
 }
 
 /// An item of a snapshot's `histories`.
@@ -195,7 +199,8 @@ impl LostHistories {
 
     pub fn encode(&self) -> Bytes {
         let mut out = Encoder::new();
-        let has_holes = self.garbage_kept_until.is_some() || self.unfilled != Unfilled::default();
+        let has_holes =
+            self.garbage_kept_until.is_some() || !self.unfilled.0.is_empty() || self.is_pinned;
         out.put_u8(if has_holes { VERSION_HOLES } else { VERSION });
         out.put_hlc(self.merged_at);
         out.put_bool(self.has_home);
@@ -203,6 +208,7 @@ impl LostHistories {
         if has_holes {
             out.put_option(self.garbage_kept_until, Encoder::put_hlc);
             self.unfilled.encode(&mut out);
+            out.put_bool(self.is_pinned);
         }
         out.seal(0);
         out.into_bytes()
@@ -216,6 +222,7 @@ impl LostHistories {
         if version == VERSION_HOLES {
             row.garbage_kept_until = from.option(Decoder::hlc)?;
             row.unfilled = Unfilled::decode(&mut from)?;
+            row.is_pinned = from.bool()?;
         }
         from.finish()?;
         Ok(row)
@@ -240,6 +247,7 @@ impl LostHistories {
         self.unfilled.0.sort_by_key(|(lost, _)| std::cmp::Reverse(lost.gap.before));
         self.unfilled.0.truncate(ENTRIES_MAX);
         self.garbage_kept_until = self.garbage_kept_until.filter(|_| !self.all.is_empty());
+        self.is_pinned &= !self.all.is_empty();
         match self.all.is_empty() && self.merged_at == Hlc::ZERO {
             true if *stored != LostHistories::default() => view.delete(Self::ROW),
             false if self != *stored => view.put(Self::ROW, self.encode(), Parts::NONE),
@@ -267,6 +275,16 @@ impl LostHistories {
             let source = (Origin { cluster, incarnation: LOST }, slots);
             cut.histories.extend([(source, gap.after), (source, gap.before)]);
         }
+        if self.is_pinned {
+            cut.add_slots(IntervalList::PinnedEntries, cut.slots);
+        }
+    }
+
+    /// Rules 11 and 13: whether a watermark may have skipped writes that no entry lists.
+    fn must_pin(&self, moment: Moment, cut: Option<&SyncSnapshotMeta>) -> bool {
+        self.is_pinned
+            || !moment.allows(Feature::RefillTombstones)
+            || cut.is_some_and(|cut| !cut.intervals(IntervalList::PinnedEntries).is_empty())
     }
 
     fn of_snapshot(cut: &SyncSnapshotMeta) -> Vec<LostHistory> {
@@ -524,6 +542,7 @@ pub(crate) fn follow(
         row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
         let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
+        row.is_pinned = row.must_pin(moment, merged.map(|it| it.cut));
         let known = row.all.clone();
         if !row.has_home {
             cold_starts.iter().for_each(|&gap| row.add(LostHistory { cluster, slots, gap }));
@@ -553,8 +572,7 @@ pub(crate) fn follow(
             if let Some(fenced) = &fenced {
                 caught_up::inherit_loss(view, context, (&set, fenced), merged)?;
             }
-            // A peer of an earlier level lists nothing that it skips.
-            if moment.allows(Feature::RefillTombstones) {
+            if !row.is_pinned {
                 row.drop_passed(context, moment.now, &set, &earlier, merged);
             }
             if row.all.iter().any(|lost| new.iter().any(|it| it.common(lost).is_some())) {

@@ -205,8 +205,13 @@ impl SharedHoles {
     }
 
     /// Adds the entries to the group's row.
-    pub fn list(&self, view: &mut View<'_>, context: &GroupContext, now: Hlc) -> io::Result<()> {
-        let new = self.entries().all;
+    pub fn list(
+        &self,
+        view: &mut View<'_>,
+        context: &GroupContext,
+        moment: Moment,
+    ) -> io::Result<()> {
+        let (new, now) = (self.entries().all, moment.now);
         if new.is_empty() {
             return Ok(());
         }
@@ -216,6 +221,7 @@ impl SharedHoles {
         new.iter().for_each(|lost| row.unfilled.add(*lost, now));
         new.into_iter().chain(outdated).for_each(|lost| row.add(lost));
         row.garbage_kept_until = row.garbage_kept_until.max(self.end()).max(Some(now));
+        row.is_pinned = row.must_pin(moment, None);
         row.replace(view, context.group, &stored);
         Ok(())
     }
@@ -225,7 +231,7 @@ impl SharedHoles {
 pub(crate) fn accept_loss(
     view: &mut View<'_>,
     context: &GroupContext,
-    now: Hlc,
+    moment: Moment,
     mut mark: Mark,
 ) -> io::Result<()> {
     for (cluster, end) in latest(SourceWatermark::of(&cursor::read_view(view)?).iter()) {
@@ -233,7 +239,7 @@ pub(crate) fn accept_loss(
             mark.shared.ends.entry(cluster).or_insert(end);
         }
     }
-    mark.shared.list(view, context, now)
+    mark.shared.list(view, context, moment)
 }
 
 /// Notes a finished full sync in the mark. Call it before the full sync moves any cursor.
@@ -251,8 +257,7 @@ pub(crate) fn note_refill(
     if LocalRow::read(view)?.rewinding {
         shared.received.retain(|it| !it.slots.intersects(&cut.slots));
     }
-    // A peer of an earlier level lists nothing that it skips.
-    if moment.allows(Feature::RefillTombstones) && !has_unlisted_loss(cut) {
+    if !LostHistories::stored(view)?.must_pin(moment, Some(cut)) && !has_unlisted_loss(cut) {
         let all = Received::of_snapshot(cut).into_iter();
         all.filter(|it| it.slots.intersects(&context.slots)).for_each(|it| shared.receive(it));
     }

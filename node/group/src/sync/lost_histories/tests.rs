@@ -248,9 +248,10 @@ fn the_row_has_these_bytes() {
     assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
 
     let unfilled = Unfilled(vec![(row.all[0], Hlc(6))]);
-    let keeping = LostHistories { garbage_kept_until: Some(Hlc(8)), unfilled, ..row };
+    let keeping =
+        LostHistories { garbage_kept_until: Some(Hlc(8)), unfilled, is_pinned: true, ..row };
     let [kept_until, since] = [8, 6].map(u64::to_be_bytes);
-    let fields = [&[2], &fields[1..], &[1], &kept_until, &fields[10..], &since].concat();
+    let fields = [&[2], &fields[1..], &[1], &kept_until, &fields[10..], &since, &[1]].concat();
     assert_eq!(unseal(&keeping.encode()).unwrap(), fields);
     for row in [LostHistories { garbage_kept_until: None, ..keeping.clone() }, keeping] {
         assert_eq!(LostHistories::decode(&row.encode()).unwrap(), row);
