@@ -158,7 +158,8 @@ pub fn rejoining(owed: impl IntoIterator<Item = ClusterId>) -> String {
 }
 
 /// Whether a line has that refusal, and it names this cluster.
-pub(crate) fn is_rejoin_waiting_for(line: &str, cluster: ClusterId) -> bool {
+#[doc(hidden)]
+pub fn is_rejoin_waiting_for(line: &str, cluster: ClusterId) -> bool {
     let owed = line.split_once(REJOINING).and_then(|(_, rest)| rest.split_once(" first"));
     owed.is_some_and(|(ids, _)| ids.split(", ").any(|id| id == cluster.to_string()))
 }
@@ -221,6 +222,18 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+
+        #[test]
+        fn a_rejoin_waits_for_exactly_the_clusters_that_it_names(
+            owed in prop::collection::vec(any::<u8>(), 0..5),
+            context in "\\PC{0,12}",
+        ) {
+            let line = format!("{context}: {} {context}", rejoining(owed.iter().map(|id| ClusterId(*id))));
+            for id in 0..=u8::MAX {
+                prop_assert_eq!(is_rejoin_waiting_for(&line, ClusterId(id)), owed.contains(&id));
+                prop_assert!(!is_rejoin_waiting_for(&context, ClusterId(id)));
+            }
+        }
 
         #[test]
         fn added_context_keeps_the_kind(name in "[a-z0-9_-]{1,20}", context in "\\PC{0,12}") {

@@ -8,6 +8,7 @@ use flotilla_base::fuzz::Target;
 use flotilla_base::time::parse_time;
 use flotilla_syncer::fuzz::{self, Finding, Fuzzer, Report};
 use flotilla_topology::duration::Period;
+use flotilla_topology::ids::ClusterId;
 use flotilla_topology::refusal::{self, RefusalKind};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -60,13 +61,15 @@ fn relayed_read_target() -> flotilla_base::fuzz::Target {
 
 /// The parsers of times, periods and refusals.
 fn text_target() -> Target {
-    let samples = ["2026-03-01T15:05:00.250+01:00", "1772373900.5", "5M 1.5h", &refusal::fenced()]
+    let (fenced, rejoining) = (refusal::fenced(), refusal::rejoining([1, 22].map(ClusterId)));
+    let samples = ["2026-03-01T15:05:00.250+01:00", "1772373900.5", "5M 1.5h", &fenced, &rejoining]
         .map(|text| text.to_owned().into());
     Target::of_bytes("time-period-refusal", samples.into(), |bytes| {
         let text = String::from_utf8_lossy(bytes);
         let is_known = parse_time(&text).is_ok()
             || text.parse::<Period>().is_ok()
-            || RefusalKind::of(&text).is_some();
+            || RefusalKind::of(&text).is_some()
+            || refusal::is_rejoin_waiting_for(&text, ClusterId(22));
         let unknown = DecodeError { expected: "a time, a period or a refusal", offset: 0 };
         if is_known { Ok(bytes.clone()) } else { Err(unknown) }
     })

@@ -68,7 +68,12 @@ impl Failback<'_> {
         let earlier = self.earlier_files(clusters, [cluster]);
         let (out, out_bytes_max) = (self.out, None);
         let rejoin = Rejoin { clusters, cluster, out, out_bytes_max, force: false, deadline };
-        rejoin.run(lift_fences(&rejoin, all, report).await?, report).await?;
+        let counted = lift_fences(&rejoin, all, report).await?;
+        // The statuses are outdated once a fence has been lifted.
+        if !counted.statuses.keys().any(|id| counted.statuses[&cluster].has_fenced(*id)) {
+            rejoin.refuse_if_blocked(&counted).await?;
+        }
+        rejoin.run(counted, report).await?;
         if let Some(checks) = self.switch_back {
             switch_back(&rejoin, &namespaces, checks, report).await?;
         }
@@ -224,5 +229,12 @@ async fn switch_back(
             return Err(timed_out(&why));
         }
     };
+    if moves.is_empty() && !namespaces.is_empty() {
+        let name = clusters.name(cluster);
+        report.say(format!(
+            "no home moves, since none had last failed over from `{name}`: {} moves them there",
+            Action::Switchover(name.clone())
+        ));
+    }
     switchover::execute(clusters, cluster, moves, deadline, report).await
 }

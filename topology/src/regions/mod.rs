@@ -35,7 +35,7 @@ pub use loss::Takeover;
 pub use new_copy::NotFilled;
 pub use next_step::NextStep;
 #[doc(hidden)]
-pub use rejoin_order::is_given_up;
+pub use rejoin_order::{Blocker, is_given_up};
 pub use remedy::{Action, Remedy, TAKEOVER_WAIT};
 pub use summary::{Severity, Statement, Summary};
 

@@ -7,7 +7,23 @@ use crate::api::{ClusterStatus, LinkReason};
 use crate::ids::ClusterId;
 use crate::refusal::is_rejoin_waiting_for;
 
+/// What keeps a cluster from rejoining, and the command that ends it.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Blocker {
+    /// A sentence without its full stop.
+    pub why: String,
+    pub step: Action,
+}
+
 impl ClusterStatus {
+    /// Whether this cluster refuses a peer its state, because its own rejoin needs that of `source`.
+    #[doc(hidden)]
+    pub fn withholds_state(&self, peer: ClusterId, source: ClusterId) -> bool {
+        self.links.iter().any(|it| it.peer == peer && is_rejoin_waiting_for(&it.detail, source))
+    }
+
     /// Whether the links between this cluster and a peer stay stopped until this one has rejoined.
     #[doc(hidden)]
     pub fn must_rejoin(&self, peer: &ClusterStatus) -> bool {
@@ -35,20 +51,19 @@ impl Regions<'_> {
     pub fn second_to_rejoin<'p>(&self, peers: &[&'p ClusterStatus]) -> Option<&'p ClusterStatus> {
         let is_left = |peer: &&ClusterStatus| {
             peers.iter().any(|at| peer.must_rejoin(at) || at.has_fenced(peer.map.cluster))
-                || (self.is_stranded(peer, peers) && !self.is_any_home(peer.map.cluster))
+                || (self.stranded_by(peer, peers).is_some() && !self.is_any_home(peer.map.cluster))
         };
         peers.iter().copied().filter(is_left).min_by_key(|it| self.is_any_home(it.map.cluster))
     }
 
-    /// Whether one of these peers cannot finish its own rejoin, because that waits for the state of a
-    /// cluster that has since been wiped or restored. It sends the other peers nothing meanwhile.
-    fn is_stranded(&self, peer: &ClusterStatus, peers: &[&ClusterStatus]) -> bool {
+    /// A cluster that has been wiped or restored while the rejoin of one of these peers waits for its
+    /// state. That peer sends the others nothing meanwhile.
+    fn stranded_by(&self, peer: &ClusterStatus, peers: &[&ClusterStatus]) -> Option<ClusterId> {
         let is_peer = |id| peers.iter().any(|it| it.map.cluster == id);
         let lost = self.statuses.values().filter(|it| it.must_rejoin(peer));
-        lost.map(|it| it.map.cluster).filter(|id| !is_peer(*id)).any(|id| {
-            let mut links = peer.links.iter().filter(|link| is_peer(link.peer));
-            links.any(|link| is_rejoin_waiting_for(&link.detail, id))
-        })
+        let is_awaited =
+            |id: &ClusterId| peers.iter().any(|at| peer.withholds_state(at.map.cluster, *id));
+        lost.map(|it| it.map.cluster).filter(|id| !is_peer(*id)).find(is_awaited)
     }
 
     /// A cluster that has fenced `own`, and is returning to one of its peers, and that peer. The peer
@@ -68,12 +83,11 @@ impl Regions<'_> {
         })
     }
 
-    /// A cluster with which `id` has a mutual fence, and with which a third has gone on. `id` must
-    /// lift its fence first, or `link rejoin` leaves that cluster out, and the third waits for it.
-    pub(super) fn fenced_survivor(&self, id: ClusterId) -> Option<ClusterId> {
-        let own = self.statuses.get(&id)?;
-        let thirds =
-            || self.others(id).filter(|at| at.awaits(id) && !own.has_fenced(at.map.cluster));
+    /// A cluster with which `own` has a mutual fence, and with which one of its peers has gone on.
+    /// `own` must lift its fence first, or `link rejoin` leaves that cluster out, and that peer waits.
+    fn fenced_survivor(&self, own: &ClusterStatus, peers: &[&ClusterStatus]) -> Option<ClusterId> {
+        let id = own.map.cluster;
+        let thirds = || peers.iter().filter(|at| at.awaits(id) && !own.has_fenced(at.map.cluster));
         let others = self.others(id).filter(|it| it.has_fenced(id)).map(|it| it.map.cluster);
         others
             .filter(|other| own.has_fenced(*other))
@@ -101,15 +115,66 @@ impl Regions<'_> {
         homes.any(|it| it.home.cluster == id)
     }
 
-    /// The step without which the rejoin of a cluster would be refused.
-    pub(super) fn before_rejoin(&self, id: ClusterId) -> Option<Steps> {
-        let own = *self.statuses.get(&id)?;
+    /// The peers that a cluster counts in its rejoin, before it adopts their fences.
+    fn counted_by(&self, own: &ClusterStatus) -> Vec<&ClusterStatus> {
+        let id = own.map.cluster;
         // A failback first lifts the cluster's own fence of a home that has gone on without it.
         let will_count = |it: &&ClusterStatus| {
             !own.has_fenced(it.map.cluster)
                 || (it.has_fenced(id) && self.is_any_home(it.map.cluster))
         };
-        let counted = Vec::from_iter(self.others(id).filter(will_count));
+        self.others(id).filter(will_count).collect()
+    }
+
+    fn fence_first(&self, why: String, id: ClusterId, at: &ClusterStatus) -> Blocker {
+        Blocker { why, step: Action::FenceAt(self.name(id), at.map.name.clone()) }
+    }
+
+    /// Another cluster's rejoin, if it would block that of `own` for good.
+    fn deadlock(&self, own: &ClusterStatus, peers: &[&ClusterStatus]) -> Option<Blocker> {
+        if let Some((other, at)) = self.returning_beside(own, peers) {
+            let why = format!(
+                "`{}` and `{}` block each other's return to `{}`",
+                own.map.name,
+                self.name(other),
+                at.map.name
+            );
+            return Some(self.fence_first(why, other, at));
+        }
+        // A home may have the only copy of its last writes, so the lost cluster gives way.
+        let mut homes = peers.iter().filter(|it| self.is_any_home(it.map.cluster));
+        let (home, lost) =
+            homes.find_map(|it| Some((&it.map.name, self.stranded_by(it, peers)?)))?;
+        let why =
+            format!("The home `{home}` must first finish its rejoin without `{}`", self.name(lost));
+        Some(self.fence_first(why, lost, peers.iter().find(|at| !at.has_fenced(lost))?))
+    }
+
+    /// A fence of the cluster's own that `link rejoin` would not lift.
+    fn own_fence(&self, own: &ClusterStatus, peers: &[&ClusterStatus]) -> Option<Blocker> {
+        let survivor = self.name(self.fenced_survivor(own, peers)?);
+        let Action::Rejoin(name) = self.command_to_return(own.map.cluster) else { return None };
+        let why = format!(
+            "`{name}` must first lift its fence of `{survivor}`, although keys that it deleted \
+             meanwhile can reappear in namespaces without a home"
+        );
+        Some(Blocker { why, step: Action::ReturnAt(survivor, name) })
+    }
+
+    /// What would keep the rejoin of a cluster waiting for good, unless another step comes first.
+    #[doc(hidden)]
+    pub fn blocks_rejoin(&self, id: ClusterId) -> Option<Blocker> {
+        let own = *self.statuses.get(&id)?;
+        let peers = not_given_up(&self.counted_by(own));
+        let blocker = self.deadlock(own, &peers).or_else(|| self.own_fence(own, &peers))?;
+        let is_first = self.before_rejoin(id) == Some(Steps::Unblock(blocker.clone()));
+        (is_first && self.rival(id).is_none()).then_some(blocker)
+    }
+
+    /// The step without which the rejoin of a cluster would be refused.
+    pub(super) fn before_rejoin(&self, id: ClusterId) -> Option<Steps> {
+        let own = *self.statuses.get(&id)?;
+        let counted = self.counted_by(own);
         if let Some((namespace, home)) = self.given_up_home(id, &counted)
             && !self.is_any_home(id)
         {
@@ -119,22 +184,16 @@ impl Regions<'_> {
                 false => self.fail_over(home, candidates, namespace),
             });
         }
-        let mut peers = counted.clone();
-        peers.retain(|it| !is_given_up(&counted, it.map.cluster));
-        let fence = |id, at: &ClusterStatus| {
-            Some(Steps::Do(None, Some(Action::FenceAt(self.name(id), at.map.name.clone()))))
-        };
-        if let Some((other, at)) = self.returning_beside(own, &peers) {
-            return fence(other, at);
-        }
-        // A home may have the only copy of its last writes, so the lost cluster gives way.
-        if peers.iter().any(|it| self.is_any_home(it.map.cluster) && self.is_stranded(it, &peers))
-            && let Some(at) = peers.iter().find(|at| !at.has_fenced(id))
-        {
-            return fence(id, at);
-        }
-        let second = self.second_to_rejoin(&peers)?;
-        let (is_stranded, second) = (self.is_stranded(second, &peers), second.map.cluster);
+        let peers = not_given_up(&counted);
+        (self.deadlock(own, &peers).map(Steps::Unblock))
+            .or_else(|| self.one_at_a_time(own, &peers))
+            .or_else(|| self.own_fence(own, &peers).map(Steps::Unblock))
+    }
+
+    /// The step for a peer of `own` that has to rejoin too.
+    fn one_at_a_time(&self, own: &ClusterStatus, peers: &[&ClusterStatus]) -> Option<Steps> {
+        let second = self.second_to_rejoin(peers)?;
+        let (is_stranded, second) = (self.stranded_by(second, peers).is_some(), second.map.cluster);
         if self.rival(second).is_some() {
             return Some(self.rejoin(second));
         }
@@ -143,6 +202,13 @@ impl Regions<'_> {
             return None;
         }
         let counts = |at: &&ClusterStatus| at.map.peer(second).is_some_and(|it| it.counts());
-        fence(second, peers.into_iter().chain([own]).find(counts)?)
+        let at = peers.iter().copied().chain([own]).find(counts)?;
+        let why =
+            format!("`{}` and `{}` must rejoin one at a time", own.map.name, self.name(second));
+        Some(Steps::Unblock(self.fence_first(why, second, at)))
     }
+}
+
+fn not_given_up<'p>(peers: &[&'p ClusterStatus]) -> Vec<&'p ClusterStatus> {
+    peers.iter().copied().filter(|it| !is_given_up(peers, it.map.cluster)).collect()
 }

@@ -1,5 +1,6 @@
 //! The commands that repair regions. Every message that advises one takes its words from here.
 
+use super::Blocker;
 use crate::api::NamespaceInfo;
 use crate::policy::PublishScope;
 use serde::Serialize;
@@ -139,6 +140,8 @@ pub struct Remedy {
 pub(super) enum Steps {
     /// What to bring back, and what to run then.
     Do(Option<String>, Option<Action>),
+    /// A step that must precede a rejoin.
+    Unblock(Blocker),
     /// As `Do`, or else the last command, which accepts writes with one copy.
     Either(String, Option<Action>, Box<Action>),
     /// Wait for a standby to replace this home, or else bring it back. From one side of a
@@ -209,6 +212,7 @@ impl Steps {
             }
             Steps::Do(None, Some(action)) => format!("Run {action}."),
             Steps::Do(None, None) => "Wait.".to_owned(),
+            Steps::Unblock(Blocker { why, step }) => format!("{why}. Run {step}."),
             Steps::CreateOrDrop(action, holders) => format!(
                 "Run {action}. If it was dropped on purpose, drop it in `{}` instead.",
                 holders.join("` and `")
@@ -231,7 +235,9 @@ impl Steps {
             Steps::StartOrFence { lost, alone, .. } => {
                 (Some(lost), None, alone.map(|it| it.words()))
             }
-            Steps::Fallback(action) => (None, Some(action), None),
+            Steps::Fallback(step) | Steps::Unblock(Blocker { step, .. }) => {
+                (None, Some(step), None)
+            }
             Steps::CreateOrDrop(action, _) => (None, Some(*action), None),
             Steps::Choose => (None, None, None),
         };

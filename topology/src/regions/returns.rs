@@ -15,9 +15,9 @@ impl ClusterStatus {
 impl Regions<'_> {
     /// The next step for a cluster that must rejoin.
     pub(super) fn rejoin(&self, id: ClusterId) -> Steps {
-        let name = self.name(id);
         if let Some(rival) = self.rival(id) {
-            return Steps::Do(None, Some(Action::ForcedFailover(self.name(rival), vec![name])));
+            let action = Action::ForcedFailover(self.name(rival), vec![self.name(id)]);
+            return Steps::Do(None, Some(action));
         }
         let is_needed = |it: ClusterId| it == id || !self.is_fenced(it);
         let is_automatic = self.returns_by_itself(id);
@@ -34,9 +34,17 @@ impl Regions<'_> {
         if is_settling && start.is_none() && self.to_start(is_needed).is_some() {
             return Steps::Do(None, None);
         }
-        if let Some(steps) = self.before_rejoin(id).filter(|_| start.is_none()) {
-            return steps;
+        match self.before_rejoin(id) {
+            Some(steps) if start.is_none() => steps,
+            // The step depends on the status of the cluster that is down.
+            Some(_) => Steps::Do(start, None),
+            None => Steps::Do(start, Some(self.command_to_return(id))),
         }
+    }
+
+    /// The command that brings a cluster back: a failback if it was cut off, and otherwise a rejoin.
+    #[doc(hidden)]
+    pub fn command_to_return(&self, id: ClusterId) -> Action {
         let mut homes = self.others(id).flat_map(ClusterStatus::homes);
         // A failover is in the map before the groups report whom it has cut off.
         let mut assignments =
@@ -44,12 +52,7 @@ impl Regions<'_> {
         let is_cut_off = homes.any(|it| self.cut_off_ms(id, &it.namespace).is_some())
             || assignments.any(|it| it.failed_over_from == Some(id))
             || (!self.unseen_fences(id).is_empty() && !self.statuses[&id].homes().is_empty());
-        let action = match self.fenced_survivor(id) {
-            _ if is_cut_off => Action::Failback(name),
-            Some(survivor) => Action::ReturnAt(self.name(survivor), name),
-            None => Action::Rejoin(name),
-        };
-        Steps::Do(start, Some(action))
+        if is_cut_off { Action::Failback(self.name(id)) } else { Action::Rejoin(self.name(id)) }
     }
 
     /// Whether some peers await a cluster, and all of them let it rejoin without an operator.

@@ -277,10 +277,55 @@ fn the_status_leads_two_regions_back_that_return_at_once_with_fences_of_each_oth
         begin_rejoin(&demo, region, &format!("north: `{region}` is returning"));
     }
     run_all(&demo, &["link resume east --cluster north"]);
+    let [fence, lift] = ["link fence west --cluster north", "link return east --cluster west"];
+    for (region, step) in [("east", fence), ("west", lift)] {
+        demo.status_says(&format!("Run `flotilla {step}`."));
+        demo.refuses(&["link", "rejoin", region], &format!("run `flotilla {step}`"));
+        run_all(&demo, &[step]);
+    }
+    follow_advice(&demo, &["link rejoin west"]);
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn the_status_leads_a_region_back_that_was_wiped_during_the_rejoin_of_the_home() {
+    let _machine = busy();
+    let demo = three_with_a_key();
+    run_all(&demo, &["link pause north --cluster west"]);
+    let rejoin = demo.tool(&["link", "rejoin", "north", "--force", "--timeout", "20s"]);
+    assert!(output_text(&rejoin).contains("without --force"), "{}", output_text(&rejoin));
+    demo.kill_region("west").iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    demo.ctl(&["restart", "west"]);
+    demo.status_says("The home `north` must first finish its rejoin without `west`");
+    for command in [["link", "rejoin", "west"], ["failback", "--to", "west"]] {
+        demo.refuses(&command, "run `flotilla link fence west --cluster east`");
+    }
     follow_advice(
         &demo,
-        &["link fence west --cluster north", "link return east --cluster west", "link rejoin west"],
+        &["link fence west --cluster east", "link fence west --cluster north", "link rejoin west"],
     );
+    demo.stop();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
+fn two_rejoins_that_wait_for_each_other_are_refused_with_the_way_out() {
+    let _machine = busy();
+    let demo = Demo::start(&["--nodes", "1", "--partitions", "1"]);
+    demo.redis("east", 0).becomes(&["SET", "first", "v"], "OK");
+    demo.verify_equal();
+    run_all(&demo, &["link pause east --cluster west"]);
+    for region in ["east", "west"] {
+        let rejoin = demo.tool(&["link", "rejoin", region, "--force", "--timeout", "8s"]);
+        assert!(output_text(&rejoin).contains("without --force"), "{}", output_text(&rejoin));
+    }
+    run_all(&demo, &["link resume east --cluster west"]);
+    demo.refuses(&["link", "rejoin", "west"], "run `flotilla link fence west --cluster east`");
+    run_all(&demo, &["link fence west --cluster east", "link rejoin west"]);
+    demo.wait_healthy();
+    demo.redis("west", 0).becomes(&["EXISTS", "first"], "1");
+    demo.verify_equal();
     demo.stop();
 }
 
@@ -333,7 +378,8 @@ fn the_status_leads_a_wiped_region_back_to_two_that_have_each_replaced_it() {
     for region in ["east", "west"] {
         demo.status_says(&format!("Run `flotilla failback --to {region}`."));
         let out = demo.file(&format!("{region}.jsonl"));
-        demo.does(&["failback", "--to", region, "--out", out.to_str().unwrap()]);
+        let said = demo.does(&["failback", "--to", region, "--out", out.to_str().unwrap()]);
+        assert_eq!(said.contains("no home moves"), region == "west", "{said}");
     }
     demo.wait_healthy();
     demo.redis("west", 0).becomes(&["EXISTS", "first", "second"], "2");

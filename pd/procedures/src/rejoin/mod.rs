@@ -17,7 +17,7 @@ mod plan;
 pub(crate) mod rewind;
 pub(crate) mod settings;
 
-use crate::clusters::{Clusters, Snapshot, name_at, plan_in};
+use crate::clusters::{Clusters, Snapshot, counts, name_at, plan_in};
 use crate::course::{Course, GIVE_UP_AFTER, STEP_AFTER, Waited};
 use crate::report::Report;
 use anyhow::bail;
@@ -25,7 +25,7 @@ use flotilla_client::exit::{self, Exit};
 use flotilla_topology::api::{HomeState, LinkOp, PdRequest, Status};
 use flotilla_topology::features::Feature;
 use flotilla_topology::ids::{ClusterId, Incarnation};
-use flotilla_topology::regions::{Action, is_given_up};
+use flotilla_topology::regions::{Action, Blocker, Regions, is_given_up};
 pub(crate) use plan::Stage;
 use plan::{Mesh, Step, how_to_resume};
 use std::mem::discriminant;
@@ -79,7 +79,21 @@ impl Rejoin<'_> {
                 Action::Failback(name.clone())
             );
         }
+        self.refuse_if_blocked(&snapshot).await?;
         self.run(snapshot, report).await
+    }
+
+    /// Refuses a rejoin that would wait for good. The cause can be a cluster that this one has fenced
+    /// and its peers have not.
+    pub(crate) async fn refuse_if_blocked(&self, counted: &Snapshot) -> anyhow::Result<()> {
+        let (own, all) = (&counted.statuses[&self.cluster], || counted.statuses.values());
+        let fenced = own.map.peers.iter().map(|it| it.id).filter(|id| own.has_fenced(*id));
+        let disputed = self.clusters.ask(fenced.filter(|id| all().any(|at| counts(at, *id)))).await;
+        let regions = Regions::of(all().chain(disputed.statuses.values()));
+        let Some(Blocker { why, step, .. }) = regions.blocks_rejoin(self.cluster) else {
+            return Ok(());
+        };
+        bail!("refused: {why}: run {step}, and then what `flotilla status` names")
     }
 
     /// Returns when all links are live. `first` has the cluster and the peers that it counts.
@@ -91,6 +105,8 @@ impl Rejoin<'_> {
         course.dry_run_until += DRY_RUN_WAIT;
         // Set from each forced raise until every PD has stored the request to compare all rows.
         let mut must_compare_all = false;
+        // The peers whose fence of the cluster this run has lifted, with their incarnations then.
+        let (mut lifted, mut has_fenced_again) = (Vec::new(), false);
         loop {
             let step = match &snapshot {
                 Ok(all) if must_compare_all => match self.compare_all_rows(all).await {
@@ -124,6 +140,7 @@ impl Rejoin<'_> {
             let (delay, why) = match &step {
                 Step::Done(_) => (Some(STEP_AFTER), "checking that all links stay live".to_owned()),
                 Step::Refuse(why) if stage == Stage::Raised => (Some(GIVE_UP_AFTER), why.clone()),
+                Step::Overlap(_, why) => (Some(GIVE_UP_AFTER), why.clone()),
                 Step::Wait(why) => (None, why.clone()),
                 _ => (Some(Duration::ZERO), String::new()),
             };
@@ -138,8 +155,16 @@ impl Rejoin<'_> {
                 }
                 continue;
             }
+            let life_of = |peer| Some(snapshot.as_ref().ok()?.statuses.get(&peer)?.map.incarnation);
             match step {
-                Step::Refuse(why) => bail!("refused: {why}"),
+                // The operator has chosen, but that fence ended before the peer's groups had it.
+                Step::Overlap(peer, _)
+                    if lifted.contains(&(peer, life_of(peer))) && !has_fenced_again =>
+                {
+                    self.hold_fence(peer, report).await?;
+                    (stage, has_fenced_again) = (Stage::Start, true);
+                }
+                Step::Refuse(why) | Step::Overlap(_, why) => bail!("refused: {why}"),
                 Step::Reconcile(pairs) => {
                     for (from, to) in pairs {
                         self.operate(from, to, LinkOp::Merge, report).await?;
@@ -147,11 +172,10 @@ impl Rejoin<'_> {
                     stage = Stage::Reconciling;
                 }
                 Step::Release(peer) => {
-                    self.operate(peer, self.cluster, LinkOp::Fence, report).await?;
+                    self.hold_fence(peer, report).await?;
                     if report.dry_run {
                         return Ok(());
                     }
-                    tokio::time::sleep(FENCE_WAIT).await;
                 }
                 Step::Raise { to, fenced_by } => {
                     let own = self.cluster;
@@ -164,6 +188,7 @@ impl Rejoin<'_> {
                     self.operate(own, own, LinkOp::Rejoin { incarnation: to }, report).await?;
                     for peer in fenced_by {
                         self.operate(peer, own, LinkOp::Return, report).await?;
+                        lifted.push((peer, life_of(peer)));
                     }
                     if report.dry_run {
                         return Ok(());
@@ -231,6 +256,15 @@ impl Rejoin<'_> {
             (Step::Done(_), Some(reason)) => Step::Wait(reason),
             (step, _) => step,
         })
+    }
+
+    /// Fences the cluster at a peer, and gives that peer's groups the time to commit the fence.
+    async fn hold_fence(&self, peer: ClusterId, report: &mut Report) -> anyhow::Result<()> {
+        self.operate(peer, self.cluster, LinkOp::Fence, report).await?;
+        if !report.dry_run {
+            tokio::time::sleep(FENCE_WAIT).await;
+        }
+        Ok(())
     }
 
     /// A rollback that nothing has detected leaves watermarks that cover missing writes.

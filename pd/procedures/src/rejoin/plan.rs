@@ -42,6 +42,9 @@ pub enum Step {
     /// Fence the cluster at this peer, whose own rejoin waits for the cluster's lost history. Each
     /// would otherwise wait for the other's state.
     Release(ClusterId),
+    /// This peer's rejoin and the cluster's wait for each other. One of them must be fenced, and only
+    /// the operator knows which.
+    Overlap(ClusterId, String),
     Wait(String),
     /// Every link is live; lines for the operator.
     Done(Vec<String>),
@@ -122,6 +125,9 @@ impl Mesh {
         if let Some(link) = incoming.find(|it| it.refusal() == Some(RefusalKind::PeerTooOld)) {
             return Step::Refuse(link.detail.clone());
         }
+        if let Some(step) = self.overlap() {
+            return step;
+        }
         let (mut lines, missing) = (Vec::new(), self.missing_copies());
         let blocked = BTreeSet::from_iter(missing.iter().flat_map(|it| self.own.groups_of(it.0)));
         for peer in &self.peers {
@@ -185,7 +191,8 @@ impl Mesh {
             ));
         }
         let peers = Vec::from_iter(self.peers.iter().map(|it| &it.cluster));
-        let second = Regions::of(self.peers.iter().chain([&self.own])).second_to_rejoin(&peers)?;
+        let regions = self.regions();
+        let second = regions.second_to_rejoin(&peers)?;
         let other = &second.map.name;
         let fences: Vec<String> = std::iter::once(&self.own)
             .chain(&self.peers)
@@ -196,9 +203,31 @@ impl Mesh {
             "`{other}` must rejoin too, and clusters rejoin one at a time: run {}, then \
              {}, then {}",
             fences.join(" and "),
-            Action::Rejoin(name.clone()),
-            Action::Rejoin(other.clone())
+            regions.command_to_return(self.own.map.cluster),
+            regions.command_to_return(second.map.cluster)
         ))
+    }
+
+    /// The step if the rejoins of the cluster and a peer each wait for the other's state.
+    fn overlap(&self) -> Option<Step> {
+        let (own, regions) = (&self.own, self.regions());
+        let waits_for =
+            |from: &Status, to: &Status| from.withholds_state(to.map.cluster, to.map.cluster);
+        let peer = self.peers.iter().find(|peer| waits_for(peer, own) && waits_for(own, peer))?;
+        let [ours, theirs] = [(own, peer), (peer, own)].map(|(older, at)| {
+            let fence = Action::FenceAt(older.map.name.clone(), at.map.name.clone());
+            format!("{fence} and then {}", regions.command_to_return(older.map.cluster))
+        });
+        let (name, other) = (&own.map.name, &peer.map.name);
+        let why = format!(
+            "the rejoins of `{name}` and `{other}` wait for each other. If `{name}` has the older \
+             copy, run {ours}. If `{other}` has, run {theirs}"
+        );
+        Some(Step::Overlap(peer.map.cluster, why))
+    }
+
+    fn regions(&self) -> Regions<'_> {
+        Regions::of(self.peers.iter().chain([&self.own]))
     }
 
     /// A wiped cluster has forgotten its earlier incarnations, but its peers have not.
@@ -389,6 +418,41 @@ mod tests {
         // Once west has fenced north, it is left out.
         fenced.peers.truncate(1);
         assert_eq!(fenced.next(Stage::Start, false), raise(2, &[1]));
+    }
+
+    #[test]
+    fn a_second_cluster_that_was_cut_off_is_to_fail_back() {
+        let mut mesh = three();
+        mesh.peers[0].map.peers.iter_mut().for_each(|it| it.standing = Standing::Fenced);
+        assert!(refusal(&mesh, Stage::Start).ends_with("`flotilla link rejoin north`"));
+        let home = serde_json::json!({
+            "namespace": 1, "home": { "epoch": 2, "cluster": 1 }, "name": "east", "failed_over_from": 3,
+        });
+        mesh.peers[0].map.homes.push(serde_json::from_value(home).unwrap());
+        let why = refusal(&mesh, Stage::Start);
+        assert!(why.ends_with("rejoin west`, then `flotilla failback --to north`"), "{why}");
+    }
+
+    #[test]
+    fn rejoins_that_wait_for_each_other_leave_the_choice_to_the_operator() {
+        let wait_for = |status: &mut Status, id| {
+            let link = &mut status.links[0];
+            link.state = LinkState::NeedsMerge;
+            link.detail = flotilla_topology::refusal::rejoining([ClusterId(id)]);
+        };
+        for mut mesh in [mesh(), three()] {
+            wait_for(&mut mesh.own, 1);
+            assert!(matches!(mesh.next(Stage::Raised, false), Step::Wait(_)));
+            wait_for(&mut mesh.peers[0], 2);
+            let Step::Overlap(ClusterId(1), why) = mesh.next(Stage::Raised, false) else {
+                panic!()
+            };
+            for fence in
+                ["copy, run `flotilla link fence west", "has, run `flotilla link fence east"]
+            {
+                assert!(why.contains(fence), "{why}");
+            }
+        }
     }
 
     #[test]

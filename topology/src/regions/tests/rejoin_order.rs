@@ -1,10 +1,18 @@
 use super::*;
 
 const NORTH: ClusterId = ClusterId(3);
+const SOUTH: ClusterId = ClusterId(4);
 
 /// East, west and north in a full mesh. Each has one link to each peer, in that order.
 fn mesh() -> [Status; 3] {
-    let names = [(EAST, "east"), (WEST, "west"), (NORTH, "north")];
+    mesh_of([(EAST, "east"), (WEST, "west"), (NORTH, "north")])
+}
+
+fn four() -> [Status; 4] {
+    mesh_of([(EAST, "east"), (WEST, "west"), (NORTH, "north"), (SOUTH, "south")])
+}
+
+fn mesh_of<const N: usize>(names: [(ClusterId, &str); N]) -> [Status; N] {
     names.map(|(id, name)| {
         let [mut own, _] = healthy();
         (own.map.cluster, own.map.name) = (id, name.into());
@@ -29,6 +37,21 @@ fn roll_back(own: &mut Status, seen_by: ClusterId) {
 
 fn command(all: &[Status]) -> String {
     Regions::of(all).crises()[0].remedy.command.clone().unwrap().join(" ")
+}
+
+fn blocker(all: &[Status], id: ClusterId) -> Option<(String, String)> {
+    Regions::of(all).blocks_rejoin(id).map(|it| (it.why, it.step.words().join(" ")))
+}
+
+#[test]
+fn no_rejoin_that_would_be_refused_is_advised_while_a_region_is_out_of_contact() {
+    let mut all = mesh();
+    roll_back(&mut all[1], EAST);
+    roll_back(&mut all[2], EAST);
+    all[1].links[1].state = LinkState::Disconnected;
+    let (_, remedy) = Regions::of(&all).worded(Regions::of(&all).rejoin(WEST));
+    assert!(remedy.start.is_some());
+    assert_eq!(remedy.command, None);
 }
 
 #[test]
@@ -75,7 +98,10 @@ fn a_cluster_whose_rejoin_waits_for_a_wiped_one_is_fenced_first() {
         wait_for(&mut all[0], &[NORTH, ClusterId(22)]);
         assert_eq!(step(&all), "Run `flotilla link rejoin west`.");
         wait_for(&mut all[0], &[WEST, NORTH]);
-        assert_eq!(step(&all), "Run `flotilla link fence east --cluster north`.");
+        assert_eq!(
+            step(&all),
+            "`west` and `east` must rejoin one at a time. Run `flotilla link fence east --cluster north`."
+        );
         set_standing(&mut all[2], EAST, Standing::Fenced);
         assert_eq!(step(&all), "Run `flotilla link rejoin west`.");
     }
@@ -91,11 +117,16 @@ fn of_two_clusters_that_return_with_fences_of_each_other_one_is_fenced_again() {
     let step = |all: &[Status]| Regions::of(all).worded(Regions::of(all).rejoin(EAST)).0;
     assert_eq!(step(&all), "Run `flotilla link rejoin east`.");
     set_standing(&mut all[2], WEST, Standing::Returning);
-    assert_eq!(step(&all), "Run `flotilla link fence west --cluster north`.");
+    let (why, fence) = blocker(&all, EAST).unwrap();
+    assert_eq!(why, "`east` and `west` block each other's return to `north`");
+    assert_eq!(fence, "link fence west --cluster north");
+    assert_eq!(step(&all), format!("{why}. Run `flotilla {fence}`."));
     set_standing(&mut all[2], WEST, Standing::Fenced);
     set_standing(&mut all[2], EAST, Standing::Live);
     assert_eq!(command(&all), "link return east --cluster west");
+    assert!(blocker(&all, WEST).unwrap().0.contains("keys that it deleted meanwhile can reappear"));
     set_standing(&mut all[1], EAST, Standing::Returning);
+    assert_eq!(blocker(&all, WEST), None);
     assert_eq!(command(&all), "link rejoin west");
 }
 
@@ -112,9 +143,47 @@ fn a_wiped_cluster_gives_way_to_a_home_whose_rejoin_waits_for_it() {
     all[0].links[1].detail = crate::refusal::rejoining([WEST]);
     for (at, name) in [(0, "east"), (2, "north")] {
         assert_eq!(command(&all), format!("link fence west --cluster {name}"));
+        assert_eq!(blocker(&all, WEST).unwrap().1, command(&all));
         set_standing(&mut all[at], WEST, Standing::Fenced);
     }
+    assert_eq!(blocker(&all, WEST), None);
     assert_eq!(command(&all), "link rejoin west");
+}
+
+#[test]
+fn the_cluster_for_which_a_home_waits_is_fenced_and_not_another_that_rejoins() {
+    let mut all = four();
+    for own in &mut all {
+        assign(own, NORTH, HomeState::ReadOnly);
+    }
+    roll_back(&mut all[1], NORTH);
+    set_standing(&mut all[3], WEST, Standing::Fenced);
+    all[2].links[2].detail = crate::refusal::rejoining([WEST]);
+    assert_eq!(blocker(&all, EAST).unwrap().1, "link fence west --cluster north");
+}
+
+#[test]
+fn a_fence_is_not_lifted_for_a_peer_that_the_rejoin_leaves_out() {
+    let mut all = four();
+    for (at, peer) in [(0, WEST), (1, EAST), (2, EAST), (2, WEST), (3, WEST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    assert_eq!(blocker(&all, WEST).unwrap().1, "link return east --cluster west");
+    set_standing(&mut all[2], SOUTH, Standing::Fenced);
+    assert_eq!(blocker(&all, WEST), None);
+}
+
+#[test]
+fn a_rejoin_is_not_refused_with_a_step_before_which_the_status_names_another() {
+    let mut all = four();
+    for (at, peer) in [(0, WEST), (1, EAST), (2, WEST)] {
+        set_standing(&mut all[at], peer, Standing::Fenced);
+    }
+    assert_eq!(blocker(&all, WEST).unwrap().1, "link return east --cluster west");
+    roll_back(&mut all[3], NORTH);
+    let (step, _) = Regions::of(&all).worded(Regions::of(&all).rejoin(WEST));
+    assert!(step.contains("link fence south"), "{step}");
+    assert_eq!(blocker(&all, WEST), None);
 }
 
 #[test]
