@@ -21,8 +21,9 @@ pub use record::{Gone, PeerRecord, merged, mesh_version};
 use super::{Done, Refusal, State, refuse};
 use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerCluster, Standing, View};
 use flotilla_topology::ids::ClusterId;
+use flotilla_topology::refusal::RefusalKind;
 use flotilla_topology::regions::Action;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl State {
@@ -64,17 +65,33 @@ impl State {
     }
 
     /// A returning peer is live once it has merged this cluster's data, and is served from the logs.
+    /// A namespace that it lacks does not count unless its return creates that. Only an operator
+    /// creates the others, and a strict home would refuse writes until then.
     pub(super) fn notice_returned(&mut self) {
         if !self.durable.present_peers().any(|peer| peer.standing == Standing::Returning) {
             return;
         }
-        let mut links = self.links();
-        links.retain(|link| link.state.is_served());
-        let returning = self.durable.present_peers().filter(|p| p.standing == Standing::Returning);
-        let back: Vec<ClusterId> = returning
-            .filter(|peer| self.synced_groups() > 0 && self.has_merged(peer, &links))
-            .map(|peer| peer.id)
-            .collect();
+        let (links, durable) = (self.links(), &self.durable);
+        let namespace_of =
+            |link: &LinkStatus| durable.groups.get(&link.group).map(|it| it.namespace);
+        let is_back = |peer: &&PeerCluster| {
+            let own = || links.iter().filter(|link| link.peer == peer.id);
+            // One group stands for its namespace, since a group shows no refusal while it retries.
+            let refused =
+                own().filter(|it| it.refusal().is_some_and(RefusalKind::is_not_replicated));
+            let mut lacking = BTreeSet::from_iter(refused.filter_map(namespace_of));
+            lacking.retain(|id| {
+                durable.namespaces.get(id).is_some_and(|it| !self.is_automatic(&it.info.spec.name))
+            });
+            let is_merged =
+                |it: &&LinkStatus| it.state.is_served() && it.has_merged(peer.merge_epoch);
+            let (merged, others): (Vec<_>, Vec<_>) = own().partition(is_merged);
+            let left_out =
+                others.into_iter().filter_map(namespace_of).filter(|id| lacking.contains(id));
+            !merged.is_empty() && merged.len() + left_out.count() >= self.synced_groups()
+        };
+        let returning = durable.present_peers().filter(|p| p.standing == Standing::Returning);
+        let back = Vec::from_iter(returning.filter(is_back).map(|peer| peer.id));
         for id in back {
             self.peer_mut(id).standing = Standing::Live;
         }

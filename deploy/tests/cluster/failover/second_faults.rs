@@ -71,6 +71,33 @@ fn a_wiped_standby_closes_and_its_writes_never_reach_the_home() {
 
 #[test]
 #[ignore = "slow: run by make test-extra"]
+fn a_strict_home_writes_again_although_its_wiped_standby_lacks_other_namespaces() {
+    let _machine = light();
+    let demo = Demo::start(&["--witness", "--nodes", "1", "--partitions", "1"]);
+    demo.does(&["namespace", "create", "carts", "--replicas=1", "--synced", "--all-clusters"]);
+    demo.does(&["namespace", "create", "jobs", "--replicas=1", "--home=west", "--all-clusters"]);
+    demo.automate(&["--wait-regions", "1", "--strict"]);
+    let mut carts = demo.redis("west", 0);
+    carts.becomes(&["SELECT", "carts"], "OK");
+    carts.becomes(&["SET", "cart", "v"], "OK");
+    demo.wait_healthy();
+    demo.is_protected("east");
+    let lost = demo.kill_region("east");
+    demo.status_says("the home `west` is strict");
+    lost.iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
+    demo.ctl(&["restart", "east"]);
+    demo.redis("west", 0).accepts(&["SET", "confirmed", "v"], &["NOREPLICAS"]);
+    for name in ["carts", "jobs"] {
+        demo.does(&["namespace", "create", name, "--like-peers", "--cluster", "east"]);
+    }
+    let mut carts = demo.redis("east", 0);
+    carts.becomes(&["SELECT", "carts"], "OK");
+    carts.becomes(&["GET", "cart"], "v");
+    demo.ends_healthy();
+}
+
+#[test]
+#[ignore = "slow: run by make test-extra"]
 fn a_failback_to_a_fenced_home_is_refused_until_that_has_rejoined() {
     let _machine = light();
     // A syncer that is still starting may refuse a peer too.

@@ -141,12 +141,6 @@ impl State {
         })
     }
 
-    /// Whether all groups have completed the latest requested full sync to a peer.
-    pub(in crate::state) fn has_merged(&self, peer: &PeerCluster, links: &[LinkStatus]) -> bool {
-        let merged = |link: &&LinkStatus| link.peer == peer.id && link.has_merged(peer.merge_epoch);
-        links.iter().filter(merged).count() >= self.synced_groups()
-    }
-
     /// Refuses while a fenced peer cannot be removed, because reconciliation is unfinished.
     pub(in crate::state) fn is_levelled(&self, id: ClusterId) -> Result<(), Refusal> {
         let links = self.links();
