@@ -281,22 +281,26 @@ impl Regions<'_> {
 
     fn lacks_votes(&self, home: ClusterId, namespace: &str) -> Option<(String, Steps)> {
         let absent = &self.lost_lease(home, namespace)?.absent_voters;
-        // A home whose own voter abstains, as after a rebuild of its store, needs the other voters.
-        let is_absent = |id: &ClusterId| *id != home && absent.contains(&self.name(*id));
-        let clusters = self.clusters().into_iter().filter(is_absent);
+        // A voter that runs and abstains, as after a rebuild of its store, needs the other voters.
+        let unheard = &self.facts[&home].unheard_voters;
+        let runs = |id: &ClusterId| *id == home || !(unheard.is_empty() || unheard.contains(id));
+        let running = Vec::from_iter(self.clusters().into_iter().filter(runs));
+        let mut lost = absent.clone();
+        lost.retain(|name| running.iter().all(|id| self.name(*id) != *name));
+        let clusters = self.clusters().into_iter().filter(|id| lost.contains(&self.name(*id)));
         // A cluster that still has a majority shows that the home is the one that is cut off.
         let has_majority = |id| self.facts.get(&id).is_some_and(|it| it.absent_voters.is_empty());
         let clusters = clusters.map(|id| if has_majority(id) { home } else { id });
         let start = clusters.min_by_key(|id| self.is_fenced(*id)).map(|id| self.name(id));
-        let start = start
-            .or(absent.iter().find(|it| **it != self.name(home)).cloned())
-            .unwrap_or_else(|| self.name(home));
+        let start = start.or(lost.first().cloned()).unwrap_or_else(|| self.name(home));
         let why = match absent.is_empty() {
             true => "although its PD reaches the voters".to_owned(),
             false => format!("and gets no vote from `{}`", absent.join("`, `")),
         };
         let remedy = match self.is_protected(home, namespace) && start == self.name(home) {
             true => Steps::AwaitTakeover(start),
+            // All voters run, and have only just begun to learn each other's votes.
+            false if unheard.is_empty() && self.is_settling(home) => Steps::Do(None, None),
             false => Steps::Do(Some(start), None),
         };
         Some((format!("{}, {why}", Defect::NoLease), remedy))

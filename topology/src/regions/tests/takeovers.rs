@@ -520,6 +520,24 @@ fn a_home_whose_own_voter_abstains_asks_for_the_other_region() {
 }
 
 #[test]
+fn a_home_without_a_lease_asks_for_the_voter_that_is_down_and_not_for_a_wiped_one() {
+    for (id, name) in [(NORTH, "north"), (ClusterId(9), "witness")] {
+        let [mut east, mut west] = automatic();
+        let north = PeerCluster { id: NORTH, name: "north".into(), ..Default::default() };
+        east.map.peers.extend((id == NORTH).then_some(north));
+        lose_lease(&mut east);
+        east.facts.leased.clear();
+        east.facts.lost_leases[0].absent_voters = vec!["west".into(), name.into()];
+        east.facts.unheard_voters.insert(id);
+        west.facts.absent_voters = vec!["west".into(), name.into()];
+        east.facts.settling = true;
+        assert_eq!(advice(&[&east, &west]), format!("Bring `{name}` back."));
+        east.facts.unheard_voters.clear();
+        assert_eq!(advice(&[&east, &west]), "Wait.");
+    }
+}
+
+#[test]
 fn a_namespace_that_its_home_lacks_may_have_been_dropped_on_purpose() {
     let [mut east, mut west] = healthy();
     assign(&mut west, EAST, HomeState::ReadOnly);
