@@ -52,7 +52,8 @@ pub(super) fn targets() -> Vec<Target> {
     let [after, end, history] = [4, 5, 3].map(Hlc);
     let received = vec![Received { cluster: ClusterId(2), slots: left[0], after, end, history }];
     let ends = [(ClusterId(2), Hlc(8))].into();
-    let shared = SharedHoles { slots: left.clone(), ends, received, listed: vec![left[0]] };
+    let (slots, listed) = (left.clone(), vec![left[0]]);
+    let shared = SharedHoles { slots, ends, received, listed, is_trusted: true };
     let marks = vec![Mark { shared, ..mark.clone() }, mark];
     let doubts = [None, Some(ClusterId(3))].map(|writer| Doubt::new(ClusterId(2), writer));
     let had = sample::vector().into_iter().collect();

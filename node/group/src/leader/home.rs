@@ -333,7 +333,7 @@ impl Leader {
                 Notice::CutOff => home::cut_off(view, moment),
                 Notice::StayOpen(until) => home::stay_open(view, &context, moment, *until),
                 Notice::Guard(guard) => guard::adopt(view, guard),
-                Notice::Differs => incomplete::differs(view, &context),
+                Notice::Differs => incomplete::differs(view, &context, moment),
                 Notice::AcceptLoss => home::accept_loss(view, &context, moment),
                 Notice::Audit(checkpoint) => {
                     checkpoint.store(view);

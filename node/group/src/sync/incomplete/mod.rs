@@ -37,6 +37,7 @@ use crate::sync::full::import;
 use crate::sync::full::import_request::SyncSnapshotMeta;
 use crate::sync::home::{self, HomeRow, Moment};
 use crate::sync::live_set::LiveSet;
+use crate::sync::lost_histories::shared_holes::{must_pin, pin_refill};
 use crate::sync::{cursor, incarnation};
 use flotilla_base::flaws;
 use flotilla_model::keys;
@@ -74,6 +75,7 @@ pub fn of_replica(view: &View<'_>, clock: Hlc) -> io::Result<Option<Mark>> {
     let Some(note) = note else { return Ok(mark) };
     let mut mark = mark.unwrap_or_default();
     mark.shared.note_loss();
+    mark.shared.is_trusted = !mark.is_pinned();
     Ok(Some(Mark { holes: union(&mark.holes, &note.holes), ..mark }))
 }
 
@@ -101,24 +103,29 @@ pub(crate) fn take_note(
         tombstones::note_loss(view, context, moment, &note.holes, context.stamp(written))?;
         let mut earlier = Mark { written, ..Mark::read(view)?.unwrap_or_default() };
         earlier.shared.note_loss();
-        mark(view, earlier, &note.holes)?;
+        mark(view, earlier, &note.holes, must_pin(view, moment, None)?)?;
     }
     Ok(())
 }
 
 /// Marks a standby whose rows differ from those of its home. Its refill drops no row, because the
 /// home may be the one that has lost it.
-pub(crate) fn differs(view: &mut View<'_>, context: &GroupContext) -> io::Result<()> {
+pub(crate) fn differs(
+    view: &mut View<'_>,
+    context: &GroupContext,
+    moment: Moment,
+) -> io::Result<()> {
     let home = HomeRow::read(view)?.map(|row| row.statement.home.cluster);
     let is_standby = home.is_some_and(|home| home != context.origin.cluster);
     if is_standby && Mark::read(view)?.is_none() && !flaws::leaves_incomplete_unmarked() {
-        mark(view, Mark::default(), &[context.slots])?;
+        mark(view, Mark::default(), &[context.slots], must_pin(view, moment, None)?)?;
     }
     Ok(())
 }
 
 /// Adds holes to a mark, and starts its refill again.
-fn mark(view: &mut View<'_>, earlier: Mark, holes: &[SlotRange]) -> io::Result<()> {
+fn mark(view: &mut View<'_>, mut earlier: Mark, holes: &[SlotRange], pins: bool) -> io::Result<()> {
+    earlier.shared.is_trusted = !(pins || earlier.is_pinned());
     let (holes, emptied) = (union(&earlier.holes, holes), !home::has_rows(view, keys::HEAD)?);
     Mark { holes, emptied, owed: Default::default(), ..earlier }.write(view);
     // A full sync in progress may have passed the rows that are lost now.
@@ -206,7 +213,7 @@ fn inherit(
     let is_open = HomeRow::read(view)?.is_some_and(|row| row.is_open(context.origin.incarnation));
     if heard.unwrap_or_default() < cut.closed && has_third && !is_open {
         tombstones::note_loss(view, context, moment, &holes, cut.closed)?;
-        mark(view, earlier, &holes)?;
+        mark(view, earlier, &holes, must_pin(view, moment, Some(cut))?)?;
         tombstones::close_full_sync(view, context, cut)?;
     }
     Ok(())
@@ -239,6 +246,7 @@ pub(crate) fn settle(
     context: &GroupContext,
     moment: Moment,
 ) -> io::Result<bool> {
+    pin_refill(view, moment)?;
     let Some(mark) = Mark::read(view)? else { return Ok(false) };
     let Some(set) = LiveSet::read(view)? else { return Ok(true) };
     // Only a namespace with a home must exist in every cluster.

@@ -1446,6 +1446,98 @@ fn an_entry_outlasts_the_upgrade_of_a_peer_that_may_have_jumped_over_it() {
 }
 
 #[test]
+fn a_refill_that_outlasts_the_upgrade_of_a_peer_pins_its_entries() {
+    let (five, six) = (FormatLevel::FIVE, FormatLevel::CURRENT);
+    for case in ["own level", "loss", "live set", "none"] {
+        let level = |at| if case == at { five } else { six };
+        let mut solo = having([1500, 1500]);
+        let policy = solo.leader.policy;
+        let mut earlier = policy;
+        (earlier.level, earlier.shipped_level) = (level("own level"), level("loss"));
+        solo.leader.set_policy(earlier);
+        lose(&mut solo, &[HOLE]);
+        solo.leader.set_policy(policy);
+        set_peer_level(&mut solo, level("live set"));
+        solo.set_peers(2, &[2, 3, 4], &[]);
+        set_peer_level(&mut solo, six);
+        let is_mixed = case != "none";
+        assert_eq!(is_pinned(&solo), is_mixed, "{case}");
+        solo.set_peers(3, &[3], &[2, 4]);
+        for cut in [after_fence(1200, 100), after_fence(1900, 100)] {
+            full_sync(&mut solo, later(cut), |_| ());
+        }
+        assert!(!is_incomplete(&solo));
+        let kept = [skips(&solo, [1300])[0], is_pinned(&solo)];
+        assert_eq!(kept, [is_mixed; 2], "{case}");
+    }
+}
+
+#[test]
+fn a_batch_beside_an_older_peer_pins_an_open_refill_also_through_another_loss() {
+    let mut solo = having([1500, 1500]);
+    lose(&mut solo, &[HOLE]);
+    full_sync(&mut solo, of_writer(1600, 100), |_| ());
+    assert!(is_incomplete(&solo) && !is_pinned(&solo));
+    set_peer_level(&mut solo, FormatLevel::FIVE);
+    ship(&mut solo, of_writer(1700, 100), &written_by_2());
+    set_peer_level(&mut solo, FormatLevel::CURRENT);
+    lose(&mut solo, &[HOLE]);
+    assert!(is_pinned(&solo));
+}
+
+#[test]
+fn no_source_of_a_pinned_refill_shortens_an_earlier_entry() {
+    for level in [FormatLevel::FIVE, FormatLevel::CURRENT] {
+        let mut solo = having([1500, 1500]);
+        lose(&mut solo, &[HOLE]);
+        solo.set_peers(2, &[3], &[2]);
+        full_sync(&mut solo, after_fence(1200, 100), |_| ());
+        set_peer_level(&mut solo, level);
+        lose(&mut solo, &[HOLE]);
+        set_peer_level(&mut solo, FormatLevel::CURRENT);
+        full_sync(&mut solo, later(after_fence(1900, 100)), |_| ());
+        assert_eq!(skips(&solo, [1300]), [level == FormatLevel::FIVE]);
+    }
+}
+
+#[test]
+fn inherited_holes_keep_the_pin_of_their_source() {
+    for is_sent_pinned in [false, true] {
+        let mut solo = having([1200, 1500]);
+        let mut source = SyncSnapshotMeta { holes: Some(vec![HOLE]), ..of_writer(1900, 100) };
+        if is_sent_pinned {
+            source.add_slots(IntervalList::PinnedEntries, SlotRange::ALL);
+        }
+        full_sync(&mut solo, source, |_| ());
+        assert!(is_incomplete(&solo));
+        assert_eq!(is_pinned(&solo), is_sent_pinned);
+    }
+}
+
+#[test]
+fn a_loss_that_no_entry_has_marked_yet_pins_nothing() {
+    let (solo, mut overlay) = (having([1500, 1500]), Overlay::new());
+    let mut view = View::new(&solo.rows, &mut overlay);
+    let note = LossNote { holes: vec![HOLE], ..LossNote::default() };
+    view.put(LossNote::ROW, note.encode(), flotilla_model::Parts::NONE);
+    assert!(!of_replica(&view, Hlc::ZERO).unwrap().unwrap().is_pinned());
+}
+
+#[test]
+fn a_refill_from_a_pinned_source_pins_the_entries_of_an_accepted_loss() {
+    for is_sent_pinned in [false, true] {
+        let (mut solo, mut source) = (holed_after_a_report(&[4]), holed_too());
+        if is_sent_pinned {
+            source.add_slots(IntervalList::PinnedEntries, SlotRange::ALL);
+        }
+        full_sync(&mut solo, source, |_| ());
+        notify(&mut solo, Notice::AcceptLoss);
+        assert!(!is_incomplete(&solo));
+        assert_eq!(is_pinned(&solo), is_sent_pinned);
+    }
+}
+
+#[test]
 fn a_group_pins_an_entry_that_it_has_taken_over_once_an_older_peer_is_added() {
     let mut solo = after_a_report([1200, 1500], &[4]);
     full_sync(&mut solo, skipping(between_peers(3, 1200), gap(1200, 1501)), |_| ());
@@ -2048,10 +2140,11 @@ fn the_rows_have_these_bytes() {
     let [after, end, history] = [4, 5, 3].map(Hlc);
     let received = vec![Received { cluster: ClusterId(2), slots: HOLE, after, end, history }];
     let ends = [(ClusterId(3), Hlc(8))].into();
-    let shared = SharedHoles { slots: vec![HOLE], ends, received, listed: vec![HOLE] };
+    let shared =
+        SharedHoles { slots: vec![HOLE], ends, received, listed: vec![HOLE], is_trusted: true };
     let mark = Mark { shared, ..mark };
     let ends = [1, 3, 0, 0, 0, 0, 0, 0, 0, 8];
-    let received = [[4, 5, 3].map(u64::to_be_bytes).concat(), vec![1, 0, 3, 0, 7]].concat();
+    let received = [[4, 5, 3].map(u64::to_be_bytes).concat(), vec![1, 0, 3, 0, 7, 1]].concat();
     let fields = [&[2], &fields[1..], &[1, 0, 3, 0, 7], &ends, &[1, 2, 0, 3, 0, 7], &received];
     assert_eq!(unseal(&mark.encode()).unwrap(), fields.concat());
     assert_eq!(Mark::decode(&mark.encode()).unwrap(), mark);

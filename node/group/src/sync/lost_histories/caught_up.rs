@@ -3,7 +3,7 @@
 //! A watermark that passes an entry usually proves nothing, since the cluster may have lost those
 //! writes itself. It does if the cluster's last cold start, its history id, precedes them.
 
-use super::shared_holes::Received;
+use super::shared_holes::{Received, pin_refill};
 use super::{LostHistories, LostHistory, Merged, after};
 use crate::context::GroupContext;
 use crate::messages::sync::RemoteBatch;
@@ -41,6 +41,7 @@ pub(crate) fn note_batch(
         stored.all.iter().any(is_ahead) && is_unbroken(history, *from)
     });
     // The level of a new peer becomes known only after the live set has changed.
+    pin_refill(view, moment)?;
     let is_pinned = !stored.all.is_empty() && stored.must_pin(moment, None);
     if from.is_none() && is_pinned == stored.is_pinned {
         return Ok(());

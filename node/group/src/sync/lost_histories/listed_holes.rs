@@ -22,6 +22,9 @@ impl Mark {
     /// Adds the holes to a snapshot of the group.
     pub(crate) fn add_to(self, cut: &mut SyncSnapshotMeta) {
         self.shared.listed.iter().for_each(|it| cut.add_slots(IntervalList::ListedHoles, *it));
+        if self.is_pinned() {
+            cut.add_slots(IntervalList::PinnedEntries, cut.slots);
+        }
         cut.holes = Some(self.holes);
     }
 }

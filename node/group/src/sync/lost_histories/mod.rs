@@ -35,7 +35,8 @@
 //!     live one's. A copy that has accepted a loss does not count, nor does one that has taken over
 //!     its watermarks while a cluster is away. A peer below level 6 takes over watermarks without
 //!     their entries, and seems to have passed them after its upgrade. So a group pins the entries
-//!     that it has beside such a peer: this rule then drops none, there or in a receiver.
+//!     that it has beside such a peer, and those of a refill that was open then: this rule drops
+//!     none of them, there or in a receiver.
 //!
 //! A lagging copy may also have the delete of a write that it never got, from the copy that has
 //! lost both:
@@ -542,7 +543,8 @@ pub(crate) fn follow(
         row = LostHistories::read(view)?;
         let (cluster, slots) = (context.origin.cluster, context.slots);
         let cold_starts = Record::read(view)?.map_or(Vec::new(), |record| record.gaps);
-        row.is_pinned = row.must_pin(moment, merged.map(|it| it.cut));
+        row.is_pinned = row.must_pin(moment, merged.map(|it| it.cut))
+            || merged.is_some_and(|it| it.mark.is_pinned());
         let known = row.all.clone();
         if !row.has_home {
             cold_starts.iter().for_each(|&gap| row.add(LostHistory { cluster, slots, gap }));

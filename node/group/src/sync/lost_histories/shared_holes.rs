@@ -108,6 +108,8 @@ pub(crate) struct SharedHoles {
     pub received: Vec<Received>,
     /// The holes that the group has only inherited, with entries (rule 14).
     pub listed: Vec<SlotRange>,
+    /// Whether no cluster has been below level 6 since the first hole, so that rule 11 needs no pin.
+    pub is_trusted: bool,
 }
 
 impl SharedHoles {
@@ -125,6 +127,7 @@ impl SharedHoles {
             [after, end, history].into_iter().for_each(|time| out.put_hlc(*time));
         }
         put_ranges(out, &self.listed);
+        out.put_bool(self.is_trusted);
     }
 
     pub fn decode(from: &mut Decoder<'_>) -> Result<SharedHoles, DecodeError> {
@@ -137,7 +140,7 @@ impl SharedHoles {
             let (after, end, history) = (from.hlc()?, from.hlc()?, from.hlc()?);
             shared.received.push(Received { cluster, slots, after, end, history });
         }
-        shared.listed = take_ranges(from)?;
+        (shared.listed, shared.is_trusted) = (take_ranges(from)?, from.bool()?);
         Ok(shared)
     }
 
@@ -221,7 +224,7 @@ impl SharedHoles {
         new.iter().for_each(|lost| row.unfilled.add(*lost, now));
         new.into_iter().chain(outdated).for_each(|lost| row.add(lost));
         row.garbage_kept_until = row.garbage_kept_until.max(self.end()).max(Some(now));
-        row.is_pinned = row.must_pin(moment, None);
+        row.is_pinned = !self.is_trusted || row.must_pin(moment, None);
         row.replace(view, context.group, &stored);
         Ok(())
     }
@@ -242,6 +245,33 @@ pub(crate) fn accept_loss(
     mark.shared.list(view, context, moment)
 }
 
+impl Mark {
+    /// Whether the entries of this refill are pinned (rule 11).
+    pub(crate) fn is_pinned(&self) -> bool {
+        !self.holes.is_empty() && !self.shared.is_trusted
+    }
+}
+
+/// Whether the group's row, a peer's level or the snapshot of a full sync pins a refill.
+pub(crate) fn must_pin(
+    view: &View<'_>,
+    moment: Moment,
+    cut: Option<&SyncSnapshotMeta>,
+) -> io::Result<bool> {
+    Ok(LostHistories::stored(view)?.must_pin(moment, cut))
+}
+
+/// Notes in the mark that a peer below level 6 may take over watermarks that pass its holes.
+pub(crate) fn pin_refill(view: &mut View<'_>, moment: Moment) -> io::Result<()> {
+    if !moment.allows(Feature::RefillTombstones)
+        && let Some(mut mark) = Mark::read(view)?.filter(|it| it.shared.is_trusted)
+    {
+        mark.shared.is_trusted = false;
+        mark.write(view);
+    }
+    Ok(())
+}
+
 /// Notes a finished full sync in the mark. Call it before the full sync moves any cursor.
 pub(crate) fn note_refill(
     view: &mut View<'_>,
@@ -257,7 +287,8 @@ pub(crate) fn note_refill(
     if LocalRow::read(view)?.rewinding {
         shared.received.retain(|it| !it.slots.intersects(&cut.slots));
     }
-    if !LostHistories::stored(view)?.must_pin(moment, Some(cut)) && !has_unlisted_loss(cut) {
+    shared.is_trusted &= !must_pin(view, moment, Some(cut))?;
+    if shared.is_trusted && !has_unlisted_loss(cut) {
         let all = Received::of_snapshot(cut).into_iter();
         all.filter(|it| it.slots.intersects(&context.slots)).for_each(|it| shared.receive(it));
     }
