@@ -10,7 +10,7 @@ use crate::report::Report;
 use crate::switchover::{self, Checks};
 use anyhow::bail;
 use flotilla_client::exit::{self, Exit};
-use flotilla_topology::api::{HomeState, LinkOp, Status};
+use flotilla_topology::api::{HomeState, LinkOp, PeerCluster, Standing, Status};
 use flotilla_topology::ids::ClusterId;
 use flotilla_topology::regions::{Action, Defect};
 use std::collections::BTreeSet;
@@ -68,11 +68,8 @@ impl Failback<'_> {
         let earlier = self.earlier_files(clusters, [cluster]);
         let (out, out_bytes_max) = (self.out, None);
         let rejoin = Rejoin { clusters, cluster, out, out_bytes_max, force: false, deadline };
-        let counted = lift_fences(&rejoin, all, report).await?;
-        // The statuses are outdated once a fence has been lifted.
-        if !counted.statuses.keys().any(|id| counted.statuses[&cluster].has_fenced(*id)) {
-            rejoin.refuse_if_blocked(&counted).await?;
-        }
+        let counted = counted_peers(&rejoin, all)?;
+        lift_fences(&rejoin, &counted, report).await?;
         rejoin.run(counted, report).await?;
         if let Some(checks) = self.switch_back {
             switch_back(&rejoin, &namespaces, checks, report).await?;
@@ -153,13 +150,9 @@ pub(super) fn returning(
     }
 }
 
-/// Lifts the cluster's own fences of peers that have gone on without it. Returns the status of the
-/// cluster and of the peers that it then counts.
-async fn lift_fences(
-    rejoin: &Rejoin<'_>,
-    mut all: Snapshot,
-    report: &mut Report,
-) -> anyhow::Result<Snapshot> {
+/// The status of the cluster and of the peers that it counts in its rejoin. These include the peers
+/// that have gone on without it, although it has fenced them.
+fn counted_peers(rejoin: &Rejoin<'_>, mut all: Snapshot) -> anyhow::Result<Snapshot> {
     let (own, regions) = (&all.statuses[&rejoin.cluster], all.regions());
     let mut counted = BTreeSet::from([rejoin.cluster]);
     for peer in &own.map.peers {
@@ -178,14 +171,7 @@ async fn lift_fences(
         }
         if peer.counts() {
             rejoin.clusters.check_listed(peer.id)?;
-        } else if all.statuses.get(&peer.id).is_some_and(is_whole) {
-            rejoin.operate(rejoin.cluster, peer.id, LinkOp::Return, report).await?;
-            report.say(format!(
-                "in namespaces without a home, keys that `{}` deleted during its fence of `{}` may \
-                 reappear",
-                own.map.name, peer.name
-            ));
-        } else {
+        } else if !all.statuses.get(&peer.id).is_some_and(is_whole) {
             continue;
         }
         counted.insert(peer.id);
@@ -193,6 +179,29 @@ async fn lift_fences(
     all.statuses.retain(|id, _| counted.contains(id));
     all.silent.retain(|id, _| counted.contains(id));
     Ok(all)
+}
+
+/// Lifts the cluster's own fences of these peers, unless its rejoin would then be refused.
+async fn lift_fences(
+    rejoin: &Rejoin<'_>,
+    counted: &Snapshot,
+    report: &mut Report,
+) -> anyhow::Result<()> {
+    let is_lifted = |peer: &PeerCluster| !peer.counts() && counted.statuses.contains_key(&peer.id);
+    let mut statuses = counted.statuses.clone();
+    let peers = statuses.get_mut(&rejoin.cluster).into_iter().flat_map(|own| &mut own.map.peers);
+    peers.filter(|it| is_lifted(it)).for_each(|it| it.standing = Standing::Returning);
+    rejoin.refuse_if_blocked(&Snapshot { statuses, ..Snapshot::default() }).await?;
+    let own = &counted.statuses[&rejoin.cluster].map;
+    for peer in own.peers.iter().filter(|it| is_lifted(it)) {
+        rejoin.operate(rejoin.cluster, peer.id, LinkOp::Return, report).await?;
+        report.say(format!(
+            "in namespaces without a home, keys that `{}` deleted during its fence of `{}` may \
+             reappear",
+            own.name, peer.name
+        ));
+    }
+    Ok(())
 }
 
 /// Waits for what would refuse a switchover, since the cluster has only just rejoined.

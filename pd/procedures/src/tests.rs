@@ -1,4 +1,6 @@
+mod blocked_rejoin;
 mod forced_rejoin;
+mod scripted;
 
 use super::failover::Consent;
 use super::*;
