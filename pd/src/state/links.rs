@@ -65,8 +65,8 @@ impl State {
     }
 
     /// A returning peer is live once it has merged this cluster's data, and is served from the logs.
-    /// A namespace that it lacks does not count unless its return creates that. Only an operator
-    /// creates the others, and a strict home would refuse writes until then.
+    /// A namespace that it lacks does not count, since a strict home would refuse writes until an
+    /// operator has created that. An automatic return creates its namespaces before it lifts a fence.
     pub(super) fn notice_returned(&mut self) {
         if !self.durable.present_peers().any(|peer| peer.standing == Standing::Returning) {
             return;
@@ -79,10 +79,7 @@ impl State {
             // One group stands for its namespace, since a group shows no refusal while it retries.
             let refused =
                 own().filter(|it| it.refusal().is_some_and(RefusalKind::is_not_replicated));
-            let mut lacking = BTreeSet::from_iter(refused.filter_map(namespace_of));
-            lacking.retain(|id| {
-                durable.namespaces.get(id).is_some_and(|it| !self.is_automatic(&it.info.spec.name))
-            });
+            let lacking = BTreeSet::from_iter(refused.filter_map(namespace_of));
             let is_merged =
                 |it: &&LinkStatus| it.state.is_served() && it.has_merged(peer.merge_epoch);
             let (merged, others): (Vec<_>, Vec<_>) = own().partition(is_merged);

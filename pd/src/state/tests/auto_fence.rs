@@ -1,7 +1,9 @@
 //! Automatic fencing of a cluster that is beyond its backlog budget, and reconciliation afterwards.
 
 use super::*;
-use flotilla_topology::api::{LinkOp, LinkState, LinkStatus, PeerView, Standing, View};
+use flotilla_failover::policy::{Guard, Policy};
+use flotilla_failover::record::Record;
+use flotilla_topology::api::{Home, LinkOp, LinkState, LinkStatus, PeerView, Standing, View};
 use flotilla_topology::ids::Incarnation;
 
 const WEST: ClusterId = ClusterId(2);
@@ -29,6 +31,8 @@ struct Three {
     mesh: u64,
     /// Requested full syncs stay unfinished.
     merges_wait: bool,
+    /// The groups whose links are down, each with its detail.
+    down: Vec<(GroupId, String)>,
 }
 
 impl Three {
@@ -56,6 +60,7 @@ impl Three {
             incarnation: Incarnation(1),
             mesh: 1,
             merges_wait: false,
+            down: vec![],
         }
     }
 
@@ -84,7 +89,13 @@ impl Three {
                     move |g: &GroupId| LinkStatus { merged, ..LinkStatus::new(*g, peer, state) };
                 groups.iter().map(one)
             };
-            let links = [WEST, NORTH].into_iter().zip(self.links).flat_map(link).collect();
+            let mut links =
+                Vec::from_iter([WEST, NORTH].into_iter().zip(self.links).flat_map(link));
+            for (group, detail) in &self.down {
+                for link in links.iter_mut().filter(|it| it.group == *group) {
+                    (link.state, link.detail) = (LinkState::Disconnected, detail.clone());
+                }
+            }
             let pairs = [(WEST, NORTH), (NORTH, WEST)].into_iter().zip(self.views);
             let view = |((by, of), view): ((ClusterId, ClusterId), Option<View>)| {
                 let of_us = (ClusterId(1), View::Counts);
@@ -345,6 +356,34 @@ fn who_returns_is_live_when_its_merge_is_done_and_not_when_it_begins() {
     assert_eq!(three.north().0, Standing::Returning, "nothing reaches it");
     three.links[1] = LinkState::CatchingUp;
     three.pass(1);
+    assert_eq!(three.north().0, Standing::Live);
+}
+
+#[test]
+fn a_returning_peer_is_live_although_it_lacks_a_namespace() {
+    let mut three = Three::new(None);
+    three.world.ask(PdRequest::CreateNamespace { spec: spec("jobs", 2, 3) });
+    let (guard, first_home) =
+        (Guard { automatic: true, ..Guard::default() }, Home { epoch: 1, cluster: WEST });
+    let policy = Policy { guard, max_loss_ms: 0, since: 0, first_home, forced: None, set: None };
+    three.world.state.durable_mut().votes.insert("jobs".into(), Record::new(policy));
+    three.world.ask(link(LinkOp::Fence));
+    let map = three.world.state.map();
+    let jobs = map.namespace_named("jobs").unwrap().id;
+    let groups = map.groups.iter().filter(|it| it.namespace == jobs);
+    three.down = groups.map(|it| (it.id, String::new())).collect();
+    three.pass(10);
+    three.world.ask(link(LinkOp::Return));
+    three.pass(5);
+    assert_eq!(three.north().0, Standing::Returning, "it may have the namespace");
+    // The other group is trying again, and shows no refusal.
+    three.down[0].1 = flotilla_topology::refusal::no_namespace("jobs");
+    three.links[1] = LinkState::Merging;
+    three.pass(5);
+    assert_eq!(three.north().0, Standing::Returning, "the other namespace is not whole");
+    three.links[1] = LinkState::Live;
+    three.pass(1);
+    assert!(three.world.state.is_automatic("jobs"));
     assert_eq!(three.north().0, Standing::Live);
 }
 
