@@ -19,8 +19,9 @@ const TIMEOUT: &str = "20s";
 /// A rejoin that times out with these words loses its progress, so the same timeout may never do.
 const ADVISES_LONGER: &str = "again with a longer --timeout";
 const LONGER_TIMEOUT: &str = "45s";
-/// It may take several steps, and waits for a steady status before each.
-pub(super) const RECOVER: &str = "recover --yes --timeout 30s";
+/// `recover` may take several steps, and waits for a steady status before each.
+const RECOVER_TIMEOUT: &str = "30s";
+pub(super) const RECOVER: &str = "recover --yes";
 /// A command that runs for longer has ignored its timeout.
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
 const OUTPUT_BYTES_MAX: u64 = 16 << 20;
@@ -67,15 +68,18 @@ impl Drill<'_> {
     pub(super) async fn command(&self, line: &str, interrupt: impl Future) -> Result<Output> {
         let timeout = match self.history.borrow().needs_longer_timeout {
             true => LONGER_TIMEOUT,
+            false if line == RECOVER => RECOVER_TIMEOUT,
             false => TIMEOUT,
         };
+        self.history.borrow_mut().moved_by_operator |= moves_homes(line) || line == RECOVER;
         let line = match line {
             _ if moves_homes(line) => format!("{line} --timeout {timeout} --json"),
-            _ if line.starts_with("link rejoin") => format!("{line} --timeout {timeout}"),
+            _ if line.starts_with("link rejoin") || line == RECOVER => {
+                format!("{line} --timeout {timeout}")
+            }
             _ => line.to_owned(),
         };
         self.log(format!("$ flotilla {line}"));
-        self.history.borrow_mut().moved_by_operator |= moves_homes(&line) || line == RECOVER;
         let began = self.now();
         let output = self.execute(&line, interrupt).await?;
         let json = serde_json::from_slice::<Json>(&output.stdout);
