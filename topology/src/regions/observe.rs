@@ -2,8 +2,9 @@
 
 use super::{Condition, Defect, KNOWN_LAG_MAX_MS, Regions};
 use crate::api::LinkReason::{ReceiverRolledBack, SenderRolledBack};
-use crate::api::{ClusterStatus, HomeState, LostLease};
+use crate::api::{ClusterStatus, HomeState, LostLease, PeerCluster};
 use crate::ids::{ClusterId, GroupId};
+use std::collections::BTreeSet;
 
 impl Regions<'_> {
     /// The condition of a cluster's copy of a namespace, whatever its lag.
@@ -68,6 +69,18 @@ impl Regions<'_> {
         self.facts.get(&id)?.lost_leases.iter().find(|lease| lease.namespace == namespace)
     }
 
+    /// Whether a cluster counts some peers, and one of these groups can send its log to none of them.
+    fn reaches_no_peer(&self, own: &ClusterStatus, groups: &BTreeSet<GroupId>) -> bool {
+        let peers = || own.map.peers.iter().filter(|peer| peer.counts());
+        let is_stopped = |group: GroupId, peer: &PeerCluster| {
+            let mut links = own.links.iter().filter(|it| (it.group, it.peer) == (group, peer.id));
+            peer.paused
+                || self.is_link_dead(own.map.cluster, peer.id)
+                || links.any(|link| link.is_stopped_by(ReceiverRolledBack))
+        };
+        peers().count() > 0 && groups.iter().any(|group| peers().all(|it| is_stopped(*group, it)))
+    }
+
     fn note_own_view(
         &self,
         it: &mut Condition,
@@ -115,6 +128,10 @@ impl Regions<'_> {
         }
         it.note(Defect::NoLease, lost_lease.is_some() && !it.has(Defect::NoLease));
         it.note(Defect::Unconfirmed, self.facts[&id].unconfirmed.iter().any(|it| it == namespace));
+        // An idle home reports no refusal until a write has waited in vain.
+        let is_strict = is_open && self.policy_at(id, namespace).is_some_and(|it| it.strict);
+        let is_detached = is_strict && self.reaches_no_peer(own, &groups);
+        it.note(Defect::Unconfirmed, is_detached && !it.has(Defect::Unconfirmed));
         // A failback sets the same mark as a group that has lost its history.
         let is_explained = is_fenced || it.has(Defect::Rewinding);
         it.note(Defect::LostState, !is_explained && own.cut_off_ms(id, namespace).is_some());

@@ -159,9 +159,9 @@ fn a_strict_home_refuses_writes_that_no_other_region_would_have() {
     demo.automate(&["--wait-regions", "1", "--strict"]);
     demo.redis("east", 0).becomes(&["SET", "k", "kept"], "OK");
     demo.ctl(&["cut", "east", "west"]);
+    demo.status_says("the home `east` is strict");
     assert!(demo.redis("east", 0).try_call(&["SET", "k", "lost"]).is_err());
     refuses(&demo, "east", "NOREPLICAS");
-    demo.status_says("the home `east` is strict");
     demo.ctl(&["kill", "east"]);
     refuses(&demo, "west", "NOREPLICAS");
     demo.status_says("from now on, run `flotilla namespace home default west --auto --no-strict`");

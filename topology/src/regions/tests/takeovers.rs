@@ -300,6 +300,31 @@ fn a_strict_home_without_its_standby_has_two_choices() {
 }
 
 #[test]
+fn an_idle_strict_home_has_stopped_once_its_log_reaches_no_peer() {
+    let faults: [fn(&mut Status); 3] = [
+        |east| east.links[0].state = LinkState::Disconnected,
+        |east| east.map.peers[0].paused = true,
+        |east| stop_link(east, LinkState::Refused, LinkReason::ReceiverRolledBack),
+    ];
+    let has_stopped = |east: &Status| {
+        Regions::of([east]).crises().iter().any(|it| it.kind == CrisisKind::WritesStopped)
+    };
+    for (case, fault) in faults.into_iter().enumerate() {
+        let [mut east, _] = automatic();
+        fault(&mut east);
+        assert!(!has_stopped(&east), "{case}: it goes on alone");
+        policy(&mut east).strict = true;
+        assert!(has_stopped(&east), "{case}");
+        east.facts.reconnecting.insert(WEST);
+        assert_eq!(has_stopped(&east), case != 0, "{case}: a reconnect is no fault");
+        east.facts.reconnecting.clear();
+        east.map.peers.push(PeerCluster { id: NORTH, name: "north".into(), ..Default::default() });
+        east.links.push(LinkStatus::new(GROUP, NORTH, LinkState::Live));
+        assert!(!has_stopped(&east), "{case}: north confirms");
+    }
+}
+
+#[test]
 fn a_home_that_will_go_on_alone_is_not_called_strict() {
     let [_, mut west] = replaced();
     west.facts.unconfirmed = vec!["jobs".into()];
